@@ -125,6 +125,8 @@ CONTINUING_LOSSES_LEVEL = 12
 SENDERS_LEVEL = 13
 """A message and its note record the access key that sent the message (`storage.records.messages.ChunkWithSender`)."""
 
+UNLIMITED_RETENTION_LEVEL = 13
+"""A `retention_ms` of 0 keeps messages until they are acked. It is the default (`storage.settings`)."""
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ The order of the fields is part of the stored bytes, so a new setting goes last.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from enum import IntEnum
 from typing import Annotated, Any, Literal
 
@@ -14,9 +15,11 @@ from msgspec import Meta
 
 from trimaran.storage.levels import (
     COUNT_ONLY_READY_LEVEL,
+    LEVEL_MAX,
     LEVEL_MIN,
     MESSAGE_AGE_LEVEL,
     QUEUE_PAUSE_LEVEL,
+    UNLIMITED_RETENTION_LEVEL,
     UNUSED_QUEUES_LEVEL,
     WORK_WARNINGS_LEVEL,
 )
@@ -31,12 +34,18 @@ _YEAR_MS = 366 * DAY_MS
 WARNING_AGE_MS = 15 * MINUTE_MS
 """The default age at which an unfinished message is reported as a problem. `age_warning_ms` overrides it."""
 
+OLD_RETENTION_MS = 14 * DAY_MS
+"""The default retention below level 13. Stored settings without `retention_ms` have it at every level."""
+
 QUEUE_NAME = re.compile(r"[A-Za-z0-9_-]{1,80}(\.fifo)?", re.ASCII)
 """Valid queue names. The set is narrow so that a name is safe in a URL path, a log line, a metric label and a file
 name.
 """
 TOPIC_NAME = re.compile(r"(?=.{1,256}\Z)[A-Za-z0-9_-]+(\.fifo)?", re.ASCII)
 """Valid topic names. As in SNS, they may be longer than queue names."""
+
+FIFO_SUFFIX = ".fifo"
+"""A new queue or topic whose name ends with this is a FIFO queue or topic."""
 
 NAME_REMEDY = "Use 1 to 80 characters from A-Z, a-z, 0-9, _ and -, optionally followed by .fifo."
 
@@ -90,7 +99,8 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
             description="Deliver the messages of each group in strict order. Later messages of a group wait while the "
             "group's first message is leased or delayed. One receive can lease several messages of a group. If the "
             "first of those messages is delivered again, the others may still be leased. Set `group_concurrency_max` "
-            "to 1 to prevent that overlap. The setting `fifo` cannot be changed after the queue is created."
+            "to 1 to prevent that overlap. A new queue whose name ends with `.fifo` is always a FIFO queue. The "
+            "setting `fifo` cannot be changed after the queue is created."
         ),
     ] = False
     # A shorter lease could expire while the response is in transit. Twelve hours is the SQS maximum; an extend may hold
@@ -128,15 +138,15 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
         Setting("Maximum body size", Section.SIZE, LEVEL_MIN, (1, 1024 * 1024)),
         Meta(description="The maximum size of a message body."),
     ] = 1024 * 1024
-    # A queue is not an archive, and every retained message pins its log entry.
+    # This default belongs to the stored bytes. A new queue gets that of `default_settings`.
     retention_ms: Annotated[
         int,
-        Setting("Retention", Section.RETENTION, LEVEL_MIN, (MINUTE_MS, _YEAR_MS)),
+        Setting("Retention", Section.RETENTION, LEVEL_MIN, (MINUTE_MS, _YEAR_MS), allows_zero=True),
         Meta(
-            description="How long a message is kept after it becomes available for delivery. A message's own `ttl_ms` "
-            "overrides this setting."
+            description="How long a message is kept after it becomes available for delivery. With 0, it is kept until "
+            "it is acked. A message's own `ttl_ms` overrides this setting."
         ),
-    ] = 14 * DAY_MS
+    ] = OLD_RETENTION_MS
     on_expiry: Annotated[
         Literal["drop", "dead_letter"],
         Setting("On expiry", Section.RETENTION, LEVEL_MIN),
@@ -333,6 +343,14 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     ] = 0
 
     @property
+    def has_old_default_retention(self) -> bool:
+        """Whether the retention is `OLD_RETENTION_MS` only because none was given.
+
+        A given value is stored even if it equals the default, and is then decoded as another object.
+        """
+        return self.retention_ms is OLD_RETENTION_MS
+
+    @property
     def allowed_age_ms(self) -> int:
         """How old an unfinished message may be before it is reported as a problem."""
         return self.age_warning_ms or WARNING_AGE_MS
@@ -380,6 +398,15 @@ RATE_LIMITS = {part: field.declared.limits for part, field in PARTS["rate"].item
 _ADDED = {name: field for name, field in SETTINGS.items() if field.declared.level > LEVEL_MIN}
 
 
+def default_settings(level: int) -> QueueSettings:
+    """Return the settings of a new queue for which none were given."""
+    return QueueSettings(retention_ms=0) if level >= UNLIMITED_RETENTION_LEVEL else QueueSettings()
+
+
+DEFAULTS = msgspec.structs.asdict(default_settings(LEVEL_MAX))
+"""The default of each setting at this release's highest level."""
+
+
 def part_defaults(name: str) -> dict[str, Any]:
     """Return the defaults of a compound setting's optional fields."""
     return {part: field.default for part, field in PARTS[name].items() if field.default is not msgspec.NODEFAULT}
@@ -387,8 +414,8 @@ def part_defaults(name: str) -> dict[str, Any]:
 
 def level_required(settings: QueueSettings) -> int:
     """Return the lowest level that has every setting that differs from its default."""
-    used = (field for name, field in _ADDED.items() if getattr(settings, name) != field.default)
-    return max((field.declared.level for field in used), default=LEVEL_MIN)
+    levels = [field.declared.level for name, field in _ADDED.items() if getattr(settings, name) != field.default]
+    return max([LEVEL_MIN if settings.retention_ms else UNLIMITED_RETENTION_LEVEL, *levels])
 
 
 def rate_out_of_range(name: str, rate: Rate) -> tuple[str, int, int] | None:
@@ -463,3 +490,15 @@ def contradiction(queue: str, settings: QueueSettings) -> tuple[str, str, str] |
         remedy = "Set dedup_window_ms as well: 300000 is five minutes."
         return "dedup_by", "deduplication is off because dedup_window_ms is 0", remedy
     return None
+
+
+def without_effect(settings: QueueSettings) -> Iterator[tuple[str, str, str]]:
+    """Yield the settings that others make ineffective, as (name, reason, remedy).
+
+    The rules accept these, because stored queues may have them.
+    """
+    if settings.count_only_ready and not settings.messages_max:
+        yield "count_only_ready", "it has no effect without messages_max", "Set messages_max as well."
+    backoff = settings.backoff
+    if backoff is not None and backoff.kind == "exponential" and backoff.base_ms > backoff.max_ms:
+        yield "backoff", f"base_ms has no effect above max_ms, which is {backoff.max_ms}", "Raise max_ms."

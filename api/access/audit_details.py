@@ -15,6 +15,7 @@ from trimaran.api.input.grants import write_trust
 from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.access_keys import (
     AccessKeyCreated,
     AccessKeyEdited,
@@ -52,7 +53,7 @@ from trimaran.storage.operations.topics import (
 )
 from trimaran.storage.options import Plan
 from trimaran.storage.records import AccessKey, Quota
-from trimaran.storage.settings import QueueSettings
+from trimaran.storage.settings import QueueSettings, default_settings
 
 VALUE_CHARACTERS_MAX = 200
 DETAILS_BYTES_MAX = 3000
@@ -197,7 +198,7 @@ def describe_change(operation: Operation, old: Values, outcome: Outcome) -> tupl
         new["paused"] = True
     names = [name for name in new | old if old.get(name) != new.get(name)]
     if isinstance(operation, PutQueue) and not old:
-        defaults = _settings(QueueSettings())
+        defaults = _settings(default_settings(LEVEL_MAX))
         names = [name for name in names if new[name] != defaults.get(name)]
     elif isinstance(operation, _WITH_UNSET_FIELDS) and not (old and new):
         names = [name for name in names if (old or new)[name]]

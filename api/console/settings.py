@@ -20,7 +20,7 @@ from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large
 from trimaran.api.native.queues import check_settings
 from trimaran.api.responses import LossOut, QueueOut, QueuePutOut
-from trimaran.storage.settings import QueueSettings
+from trimaran.storage.settings import DEFAULTS, QueueSettings
 from trimaran.storage.subscription_queues import is_subscription_queue
 
 _CHANGED = "settings-changed"
@@ -47,7 +47,7 @@ async def show(visit: Visit) -> web.Response:
         queue=queue,
         current=current,
         typed=typed,
-        defaults=_texts(fields.DEFAULTS),
+        defaults=_texts(DEFAULTS),
         meanings=fields.MEANINGS,
         groups=fields.GROUPS,
         part_labels=fields.PART_LABELS,
@@ -69,7 +69,7 @@ def _locked(visit: Visit, settings: dict[str, Any]) -> dict[str, str]:
     if is_subscription_queue(visit.path_params["queue"]):
         locked["delete_unused_after_ms"] = "Not available for the queue of an SNS subscription."
     # The API omits the settings that the cluster's level lacks.
-    return locked | dict.fromkeys(fields.DEFAULTS.keys() - settings.keys(), "Available when the upgrade is finished.")
+    return locked | dict.fromkeys(DEFAULTS.keys() - settings.keys(), "Available when the upgrade is finished.")
 
 
 async def post(visit: Visit) -> web.Response:
@@ -113,7 +113,7 @@ def _changed(detail: str) -> Problem:
 
 
 def _edited(form: dict[str, str]) -> dict[str, str]:
-    return {name: form[name] for name in fields.DEFAULTS if name in form and form[name] != form.get(f"was.{name}")}
+    return {name: form[name] for name in DEFAULTS if name in form and form[name] != form.get(f"was.{name}")}
 
 
 def _differences(queue: QueueOut, form: dict[str, str]) -> list[Difference]:
@@ -125,7 +125,7 @@ def _differences(queue: QueueOut, form: dict[str, str]) -> list[Difference]:
     settings = parse(json.dumps(queue["settings"] | wanted).encode(), QueueSettings)
     if (problem := fields.range_problem(settings)) is not None:
         raise problem
-    check_settings(queue["queue"], settings)
+    check_settings(queue["queue"], settings, msgspec.convert(queue["settings"], QueueSettings))
     current = _texts(queue["settings"])
     new = _texts(msgspec.to_builtins(msgspec.structs.asdict(settings)))
     differences = [Difference(name, form.get(f"was.{name}", ""), new[name]) for name in wanted]
@@ -138,9 +138,7 @@ def _differences(queue: QueueOut, form: dict[str, str]) -> list[Difference]:
 
 
 def _texts(settings: dict[str, Any]) -> dict[str, str]:
-    return fields.texts_of(
-        {name: fields.canonical(name, value) for name, value in (fields.DEFAULTS | settings).items()}
-    )
+    return fields.texts_of({name: fields.canonical(name, value) for name, value in (DEFAULTS | settings).items()})
 
 
 async def _destroy(visit: Visit, name: str) -> web.Response:

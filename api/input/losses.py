@@ -33,17 +33,23 @@ async def loss_by_settings(
     if not (stored := stored_count(queue)):
         return None
     causes: dict[str, int] = {}
-    is_shorter = new["retention_ms"] < old["retention_ms"]
-    if (is_shorter or "on_expiry" in changed) if new["on_expiry"] == "drop" else (is_shorter and not dead_letters_fit):
+    is_shorter = _is_shorter(new["retention_ms"], old["retention_ms"])
+    may_expire = is_shorter or ("on_expiry" in changed and new["retention_ms"] > 0)
+    if may_expire if new["on_expiry"] == "drop" else (is_shorter and not dead_letters_fit):
         older = await _count_older(next_older, queue["last_id"], new["retention_ms"])
         causes["older than the retention"] = min(stored, older)
     if new["overflow"] == "drop_oldest" and changed & {"overflow", "messages_max", "bytes_max", "count_only_ready"}:
         excess = max(0, stored - new["messages_max"]) if new["messages_max"] else 0
         causes["above the limit, at the next send"] = stored if 0 < new["bytes_max"] < queue["bytes"] else excess
-    if 0 < new["delete_unused_after_ms"] < (old["delete_unused_after_ms"] or float("inf")):
+    if _is_shorter(new["delete_unused_after_ms"], old["delete_unused_after_ms"]):
         causes["if the queue stays unused"] = stored
     described = [f"up to {counted(count, 'message')} {cause}" for cause, count in causes.items() if count]
     return Loss(min(stored, sum(causes.values())), f"drops {', and '.join(described)}") if described else None
+
+
+def _is_shorter(new_ms: int, old_ms: int) -> bool:
+    """Compare two times of which 0 means unlimited."""
+    return 0 < new_ms < (old_ms or float("inf"))
 
 
 def stored_count(queue: Mapping[str, Any]) -> int:

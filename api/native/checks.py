@@ -20,10 +20,10 @@ from trimaran.api.aws.sqs.native_settings import attribute_problems
 from trimaran.api.gateway.submit import router_of, submitter_of
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import SERVER, Problem, refused
-from trimaran.api.http.request import SETTINGS, choice, queue_name, read, respond, wants_msgpack
+from trimaran.api.http.request import SETTINGS, choice, queue_name, respond, wants_msgpack
 from trimaran.api.native.push import OLD_SECRETS_MAX, current_endpoint, earlier_secrets, read_target
 from trimaran.api.native.push_formats import PushTargetIn, SecretRotationIn
-from trimaran.api.native.queues import check_settings
+from trimaran.api.native.queues import read_put
 from trimaran.api.native.quotas import QuotaIn, read_quota
 from trimaran.api.native.schedules import ScheduleIn, plan_out, read_schedule
 from trimaran.api.native.topics import SubscriptionIn, TopicIn, read_subscription, read_topic
@@ -65,8 +65,7 @@ async def check_queue_settings(request: web.Request) -> web.Response:
     """Check a queue's settings without storing them."""
     name = queue_name(request)
     _require(request, Need(Right.MANAGE, name))
-    settings = await read(request, QueueSettings)
-    check_settings(name, settings)
+    _, settings, _ = await read_put(request, name)
     return await _check(request, PutQueue(name, settings), attribute_problems(name, settings))
 
 

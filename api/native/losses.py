@@ -23,37 +23,34 @@ from trimaran.storage.rights import Right
 from trimaran.storage.settings import QueueSettings
 
 
-async def loss_of(
-    request: web.Request, name: str, new: QueueSettings, queue: QueueInfo | None = None, fit: bool | None = None
-) -> Loss | None:
-    """Estimate how many messages the queue `name` loses if it gets the `new` settings. Return None if it loses none.
+async def look_up(request: web.Request, name: str, query: Returns[OutcomeT]) -> OutcomeT | None:
+    """Run a query about a queue, without counting it for quotas. Return None if it is refused or not permitted."""
+    if not request[GRANT].may(Right.LOOK, name):
+        return None
+    reply = await router_of(request).submit(query, timeout_ms=request.config_dict[SETTINGS].request_timeout_ms)
+    return None if isinstance(reply.outcome, Refused) else reply.outcome
+
+
+async def loss_of(request: web.Request, queue: QueueInfo, new: QueueSettings, fit: bool | None = None) -> Loss | None:
+    """Estimate how many messages a queue loses if it gets the `new` settings. Return None if it loses none.
 
     The result has only counts, so the caller's key does not need the right to read messages.
-
-    queue: the queue's current state, if the caller has just read it.
 
     fit: whether the dead-letter queue exists and has no size limit. If None, this function looks that up.
     """
     router = router_of(request)
-
-    async def ask(about: str, query: Returns[OutcomeT]) -> OutcomeT | None:
-        if not request[GRANT].may(Right.LOOK, about):
-            return None
-        reply = await router.submit(query, timeout_ms=request.config_dict[SETTINGS].request_timeout_ms)
-        return None if isinstance(reply.outcome, Refused) else reply.outcome
+    name = queue.queue
 
     async def next_older(after: int, age_ms: int) -> int:
-        if (page := await ask(name, Browse(name, after, 1))) is None:
+        if (page := await look_up(request, name, Browse(name, after, 1))) is None:
             # If the messages cannot be read, assume that they are old enough to be dropped. Overestimating is safe,
             # because the final count is only an upper bound.
             return after + 1
         cutoff_ms = (router.date_ms_for(name) or 1000 * time.time()) - age_ms
         return next((each.message_id for each in page.messages if each.sent_ms <= cutoff_ms), 0)
 
-    if (queue := queue or await ask(name, GetQueue(name))) is None:
-        return None
     if fit is None and new.on_expiry == "dead_letter" and new.dead_letter_queue:
-        target = await ask(new.dead_letter_queue, GetQueue(new.dead_letter_queue))
+        target = await look_up(request, new.dead_letter_queue, GetQueue(new.dead_letter_queue))
         fit = target is not None and not (target.settings.messages_max or target.settings.bytes_max)
     described = asdict(queue) | {"settings": asdict(queue.settings)}
     return await loss_by_settings(described, asdict(new), next_older, dead_letters_fit=bool(fit))

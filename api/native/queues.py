@@ -10,7 +10,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.aws.sqs.native_settings import attribute_problems
+from trimaran.api.aws.sqs.native_settings import attribute_problems, refuse_ignored_attributes
 from trimaran.api.gateway.submit import query, router_of, submit
 from trimaran.api.http.fields import Count, Time, describe, ref
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, refused
@@ -18,8 +18,9 @@ from trimaran.api.http.request import MESSAGE_ID_MAX, choice, integer, queue_nam
 from trimaran.api.http.times import timestamp
 from trimaran.api.input.losses import Loss
 from trimaran.api.native.filters import FilterTimeoutOut, filter_timeout
-from trimaran.api.native.losses import loss_of
+from trimaran.api.native.losses import look_up, loss_of
 from trimaran.api.native.owners import OWNER, is_from_program
+from trimaran.api.native.queue_defaults import with_defaults
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, Section, in_query, put_responses
 from trimaran.storage.filters.filter import FilterScope
@@ -37,7 +38,7 @@ from trimaran.storage.operations.queues import (
 )
 from trimaran.storage.operations.refusals import QUEUE_EXISTS, SETTINGS_CHANGED, Refused
 from trimaran.storage.rights import Right
-from trimaran.storage.settings import SETTINGS, QueueSettings, contradiction, malformed
+from trimaran.storage.settings import SETTINGS, QueueSettings, contradiction, malformed, without_effect
 from trimaran.storage.settings import out_of_range as setting_out_of_range
 
 SomeSettings = msgspec.defstruct(
@@ -106,6 +107,10 @@ class QueueOut(msgspec.Struct, kw_only=True):
     ]
     counts: CountsOut
     last_id: Annotated[Count, describe("The id of the latest message; 0 if there has been none.")]
+    old_default_retention: (
+        Annotated[bool, describe("Present and true if retention_ms is merely the default of release 0.6 and earlier.")]
+        | UnsetType
+    ) = UNSET
     active: Annotated[str, describe("The active consumer of a single_active queue.")] | UnsetType = UNSET
     filters: (
         Annotated[list[QueueFilterOut], describe("The consumers' filters. Omitted in lists of queues.")] | UnsetType
@@ -148,16 +153,15 @@ _DEAD_LETTERS_FIT = {"current": None, "unlimited": True, "limited": False}
 async def put_queue(request: web.Request) -> web.Response:
     """Create a queue, or replace its settings. With `If-None-Match: *`, only create it. A paused queue stays paused."""
     name = queue_name(request)
-    settings = await read(request, QueueSettings)
-    check_settings(name, settings)
+    given, settings, old = await read_put(request, name)
     only_new = request.headers.get("If-None-Match") == "*"
     # A request without a body, such as the result of a failed export, must not reset the settings of an existing queue.
     is_empty = not await read_bytes(request)
     put = PutQueue(name, settings, only_new=only_new or is_empty, by_program=is_from_program(request))
     if only_new and request[GRANT].missing(put) is not None:
         # The key lacks the right to create this queue, but may learn that it exists (`api.access.declarations`).
-        put = msgspec.structs.replace(put, declared=[*_given(await read(request, SomeSettings))])
-    loss = None if put.only_new else await loss_of(request, name, settings)
+        put = msgspec.structs.replace(put, declared=[*given])
+    loss = None if put.only_new or old is None else await loss_of(request, old, settings)
     try:
         outcome = (await submit(request, put)).outcome
     except Problem as problem:
@@ -169,6 +173,15 @@ async def put_queue(request: web.Request) -> web.Response:
             out.warnings = [warning] if out.warnings is UNSET else [warning, *out.warnings]
         return respond(request, out)
     return respond(request, _put_out(request, name, settings, outcome, loss), 201 if outcome.created else 200)
+
+
+async def read_put(request: web.Request, name: str) -> tuple[dict[str, Any], QueueSettings, QueueInfo | None]:
+    """Read and check a PUT's settings. Return the given ones, all of them, and the queue if it exists."""
+    given = _given(await read(request, SomeSettings))
+    old = await look_up(request, name, GetQueue(name))
+    settings = await with_defaults(request, name, given, old)
+    check_settings(name, settings, None if old is None else old.settings)
+    return given, settings, old
 
 
 async def change_queue(request: web.Request) -> web.Response:
@@ -187,8 +200,8 @@ async def check_loss(request: web.Request) -> web.Response:
     fit = _DEAD_LETTERS_FIT[choice(request, "dead_letter_queue", *_DEAD_LETTERS_FIT)]
     info = (await submit(request, GetQueue(name))).outcome
     settings = msgspec.structs.replace(info.settings, **given)
-    check_settings(name, settings)
-    return respond(request, LossOut(*await loss_of(request, name, settings, info, fit) or Loss(0, "")))
+    check_settings(name, settings, info.settings)
+    return respond(request, LossOut(*await loss_of(request, info, settings, fit) or Loss(0, "")))
 
 
 async def pause_queue(request: web.Request) -> web.Response:
@@ -207,15 +220,17 @@ async def _change_settings(
     by_program = is_from_program(request)
     for _ in range(CHANGE_TRIES_MAX):
         info = (await submit(request, GetQueue(name))).outcome
-        settings = msgspec.structs.replace(info.settings, **expected | given)
-        check_settings(name, settings)
+        # An expected value that is the stored one is not set again: see `QueueSettings.has_old_default_retention`.
+        differing = {field: value for field, value in expected.items() if value != getattr(info.settings, field)}
+        settings = msgspec.structs.replace(info.settings, **differing | given)
+        check_settings(name, settings, info.settings)
         # Submit the change even if the settings already differ from the expected ones. The request may be a retry,
         # which only the rules can recognise by its Idempotency-Key.
         before = msgspec.structs.replace(info.settings, **expected)
         put = PutQueue(
             name, settings, instead_of=before, by_program=by_program, declared=[*given] if by_program else []
         )
-        loss = await loss_of(request, name, settings, info)
+        loss = await loss_of(request, info, settings)
         try:
             outcome = (await submit(request, put)).outcome
         except Problem as problem:
@@ -230,8 +245,11 @@ def _given(some: msgspec.Struct) -> dict[str, Any]:
     return {field: value for field, value in msgspec.structs.asdict(some).items() if value is not UNSET}
 
 
-def check_settings(name: str, settings: QueueSettings) -> None:
-    """Raise `Problem` if the settings are invalid for a queue of this name."""
+def check_settings(name: str, settings: QueueSettings, old: QueueSettings | None) -> None:
+    """Raise `Problem` if the settings are invalid for a queue of this name. `old` has those that are stored.
+
+    A setting without effect is refused unless the queue already has that value.
+    """
     wrong = setting_out_of_range(settings)
     if wrong is not None:
         field, lowest, highest = wrong
@@ -244,6 +262,10 @@ def check_settings(name: str, settings: QueueSettings) -> None:
     if conflict is not None:
         field, why, remedy = conflict
         raise invalid(f"$.{field}", why, remedy)
+    for field, why, remedy in without_effect(settings):
+        if old is None or getattr(old, field) != getattr(settings, field):
+            raise invalid(f"$.{field}", why, remedy)
+    refuse_ignored_attributes(settings.sqs, {} if old is None else old.sqs)
 
 
 def _put_out(
@@ -306,6 +328,7 @@ def _queue(info: QueueInfo, too_new: list[str]) -> QueueOut:
         oldest=timestamp(info.oldest_ms) if info.oldest_ms else None,
         counts=CountsOut(*msgspec.structs.astuple(info.counts)),
         last_id=info.last_id,
+        old_default_retention=info.settings.has_old_default_retention or UNSET,
         active=info.active or UNSET,
         filters=[_filter(filter_index) for filter_index in info.filter_indexes] or UNSET,
     )

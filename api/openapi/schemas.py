@@ -117,6 +117,9 @@ def _limit_settings(settings: dict[str, Any]) -> None:
                 "not": {"minimum": SPECIAL[name] + 1, "maximum": low - 1},
             }
         settings[name] |= bounds
+    # A generated client may send every default. These two depend on the level and on the queue's name.
+    for name in ("retention_ms", "fifo"):
+        settings[name].pop("default", None)
     for name, members_max in LABELS_MAX.items():
         settings[name] |= {"maxProperties": members_max, "propertyNames": {"minLength": 1}}
     sources = {"type": "array", "items": msgspec.json.schema(QueueName), "maxItems": SOURCES_MAX}

@@ -200,6 +200,7 @@ class QueueOut(TypedDict):
     oldest: str | None
     counts: CountsOut
     last_id: int
+    old_default_retention: NotRequired[bool]
     active: NotRequired[str]
     filters: NotRequired[list[QueueFilterOut]]
 

@@ -7,7 +7,7 @@ import msgspec
 from docs.generate.markup import bounds, codes, fenced, inline, prose, quantity, size, table
 from trimaran.storage.limits import LABELS_BYTES_MAX
 from trimaran.storage.setting_declarations import Field, read_parts
-from trimaran.storage.settings import LABELS_MAX, SETTINGS, SPECIAL
+from trimaran.storage.settings import DEFAULTS, LABELS_MAX, SETTINGS, SPECIAL
 
 _HEADER = ("Setting", "Default", "Allowed", "Description")
 
@@ -23,7 +23,7 @@ def blocks() -> list[str]:
             """curl -X PATCH localhost:7700/v1/queues/orders --json '{"attempts_max": 5, "lease_ms": 60000}'""",
             "sh",
         ),
-        _table(SETTINGS),
+        _table({name: field._replace(default=DEFAULTS[name]) for name, field in SETTINGS.items()}),
     ]
     for kind in dict.fromkeys(field.compound for field in SETTINGS.values() if field.compound):
         page += [f"## {kind.__name__}", prose(inline(kind.__doc__)), _table(read_parts(kind))]

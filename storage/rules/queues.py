@@ -144,8 +144,8 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
 
 
 def _record_owner(work: UnitOfWork, put: PutQueue, old: QueueSettings | None) -> None:
-    before = None if old is None else owners.of_queue(old)
-    after = owners.of_queue(put.settings)
+    before = None if old is None else owners.of_queue(old, work.level)
+    after = owners.of_queue(put.settings, work.level)
     owners.changed(work.state, f"queue:{put.queue}", before, after, put.declared, by_program=put.by_program)
 
 

@@ -7,7 +7,8 @@ Messages are stored in batches called *chunks*. From cluster level 8 on, a messa
   letter, the TTL does not run, and only its length is stored.
 - Any other message expires when the queue's retention period has passed since the message's *start*. At first, the
   start is the time of the send. The start moves forward when a delay ends, and when the message is dead-lettered or
-  redriven. The `Lifetime` record holds the starts that have moved.
+  redriven. The `Lifetime` record holds the starts that have moved. If the retention is 0, such a message never
+  expires. Its start is still recorded, because the queue may get a retention later.
 
 Each queue has one retention timer, which visits a chunk one retention period after the chunk was sent. If some messages
 of the chunk have a later start, the chunk then gets a timer of its own (`Lifetime.check_ms`). A message does not expire
@@ -45,6 +46,8 @@ from trimaran.storage.work.interfaces import ChunkHandle, Work
 from trimaran.storage.work.segments import isolate
 
 _RETENTION_MS_MIN, _ = LIMITS["retention_ms"]
+_NEVER_MS = 1 << 62
+"""An expiry time that is never reached, and that gets no timer."""
 _FIRST = attrgetter("first")
 _END = attrgetter("end")
 
@@ -198,7 +201,7 @@ def may_be_over(chunk: ChunkHandle) -> bool:
             return True
         if work.level < LIFETIMES_LEVEL:
             return False
-    return record.sent_ms + chunk.queue.settings.retention_ms <= work.now_ms
+    return 0 < chunk.queue.settings.retention_ms <= work.now_ms - record.sent_ms
 
 
 def split_by_expiry(chunk: ChunkHandle, segments: list[Segment]) -> tuple[list[Segment], list[Segment]]:
@@ -228,6 +231,9 @@ def _expiries(chunk: ChunkHandle, segment: Segment, lifetime: Lifetime) -> Itera
         yield position, end, expires_ms
         return
     retention_ms = chunk.queue.settings.retention_ms
+    if not retention_ms:
+        yield position, end, _NEVER_MS
+        return
     earliest_ms = max(expires_ms, started_ms + retention_ms)
     for start in _clipped(lifetime.starts, position, end):
         if position < start.first:
@@ -244,7 +250,8 @@ def schedule_check(chunk: ChunkHandle) -> None:
     number = chunk.queue.number
     lifetime = read(work, number, chunk.id)
     waiting = [segment for segment in chunk.segments if segment.due_ms <= 0] if may_be_over(chunk) else []
-    check_ms = min((run[2] for segment in waiting for run in _expiries(chunk, segment, lifetime)), default=0)
+    ends_ms = (end_ms for segment in waiting for _, _, end_ms in _expiries(chunk, segment, lifetime))
+    check_ms = min((end_ms for end_ms in ends_ms if end_ms != _NEVER_MS), default=0)
     if check_ms == lifetime.check_ms:
         return
     subject = keys.chunk_subject(number, chunk.id)

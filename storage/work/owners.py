@@ -10,20 +10,19 @@ from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.records import Subscription
 from trimaran.storage.records.owners import ResourceOwner, decode_owner
-from trimaran.storage.settings import QueueSettings
+from trimaran.storage.settings import QueueSettings, default_settings
 
 Settings = Mapping[str, object]
 """The settings of a resource that do not have their default. `fifo` and a subscription's queue are not settings."""
 
-_QUEUE_DEFAULTS = asdict(QueueSettings())
 
-
-def of_queue(settings: QueueSettings) -> Settings:
+def of_queue(settings: QueueSettings, level: int) -> Settings:
     """Return the settings of a queue."""
+    defaults = asdict(default_settings(level))
     fields = asdict(settings)
     del fields["fifo"]
     members = {f"{field}.{name}": text for field in ("tags", "sqs") for name, text in fields.pop(field).items()}
-    return members | {name: value for name, value in fields.items() if value != _QUEUE_DEFAULTS[name]}
+    return members | {name: value for name, value in fields.items() if value != defaults[name]}
 
 
 def of_topic(labels: Mapping[str, str]) -> Settings:

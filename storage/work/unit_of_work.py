@@ -272,8 +272,10 @@ class UnitOfWork:
                 usage.count_bytes(self, name, queue.owner, size, messages)
 
     def schedule_retention(self, queue: Queue, earliest_ms: int = 0) -> None:
-        """Set the retention timer for the oldest chunk that has not been swept, if there is one."""
+        """Set the retention timer for the oldest chunk that has not been swept, if one can expire."""
         self.cancel_retention(queue)
+        if not queue.settings.retention_ms:
+            return
         found = self.state.first(keys.chunk_prefix(queue.number), keys.u64(queue.swept_id))
         if found is not None:
             oldest = self.chunk(queue, keys.read_u64(found[0][5:]))

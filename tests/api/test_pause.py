@@ -73,8 +73,9 @@ def test_long_poll_on_a_paused_queue_waits_without_writing_and_is_served_at_the_
 
 @pytest.mark.slow
 async def test_restored_cluster_refuses_sends_and_resume_names_the_messages_that_expire(node, capsys):
-    await filled(node)
-    await ask(node, "PUT", "/v1/queues/empty", {})
+    await filled(node, retention_ms=14 * DAY_MS)
+    await ask(node, "PUT", "/v1/queues/empty", {"retention_ms": DAY_MS})
+    await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "has no lifetime"})
     await node.client.submit(MarkRestored(10**14, False, round(time.time() * 1000) - 20 * DAY_MS), timeout_ms=1000)
     refused = await ask(node, "POST", "/v1/queues/q/messages", {"messages": [{"body": "c"}]})
     assert (refused.status, refused["outcome"]) == (503, "not_done")
@@ -82,6 +83,7 @@ async def test_restored_cluster_refuses_sends_and_resume_names_the_messages_that
     asked = await cli(node, capsys, "cluster", "resume")
     assert "The time since the restore point (20 d) counts" in asked
     assert ("q: up to 2" in asked, "empty" in asked, "--yes" in asked) == (True, False, True)
+    assert "jobs" not in asked
     assert (await ask(node, "GET", "/v1/cluster/backup"))["paused"]
     assert "is resumed" in await cli(node, capsys, "cluster", "resume", "--yes")
     assert "not paused" in await cli(node, capsys, "cluster", "resume")

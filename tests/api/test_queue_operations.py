@@ -18,12 +18,12 @@ pytestmark = pytest.mark.slow
 
 
 async def test_queue_is_created_updated_purged_and_deleted(node: Gateway) -> None:
-    created = await ask(node, "PUT", "/v1/queues/q.fifo", {"lease_ms": 5000})
+    created = await ask(node, "PUT", "/v1/queues/q", {"lease_ms": 5000})
     assert (created.status, created["settings"]["lease_ms"]) == (201, 5000)
-    assert (await ask(node, "PUT", "/v1/queues/q.fifo", {"lease_ms": 5000})).status == 200
-    assert (await ask(node, "PUT", "/v1/queues/q.fifo", {"lease_ms": 6000}))["changed"]
-    await send(node, "q.fifo", "a", "bc")
-    shown = await ask(node, "GET", "/v1/queues/q.fifo")
+    assert (await ask(node, "PUT", "/v1/queues/q", {"lease_ms": 5000})).status == 200
+    assert (await ask(node, "PUT", "/v1/queues/q", {"lease_ms": 6000}))["changed"]
+    await send(node, "q", "a", "bc")
+    shown = await ask(node, "GET", "/v1/queues/q")
     assert {name: shown[name] for name in ("ready", "leased", "backlog", "delayed", "bytes")} == {
         "ready": 2,
         "leased": 0,
@@ -31,10 +31,10 @@ async def test_queue_is_created_updated_purged_and_deleted(node: Gateway) -> Non
         "delayed": 0,
         "bytes": 3,
     }
-    assert (await ask(node, "POST", "/v1/queues/q.fifo/purge"))["purged"] == 2
-    assert [queue["queue"] for queue in (await ask(node, "GET", "/v1/queues"))["queues"]] == ["jobs", "q.fifo"]
-    assert (await ask(node, "DELETE", "/v1/queues/q.fifo")).status == 204
-    assert (await ask(node, "GET", "/v1/queues/q.fifo")).status == 404
+    assert (await ask(node, "POST", "/v1/queues/q/purge"))["purged"] == 2
+    assert [queue["queue"] for queue in (await ask(node, "GET", "/v1/queues"))["queues"]] == ["jobs", "q"]
+    assert (await ask(node, "DELETE", "/v1/queues/q")).status == 204
+    assert (await ask(node, "GET", "/v1/queues/q")).status == 404
 
 
 async def test_send_and_receive_preserve_the_message(node: Gateway) -> None:

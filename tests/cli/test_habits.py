@@ -92,7 +92,7 @@ async def test_settings_have_the_names_of_definitions_files(node, trimaran, monk
     assert "settings.lease_ms 60,000" in " ".join((await trimaran("queues", "show", "jobs"))[1].split())
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     shown = " ".join((await trimaran("queues", "show", "jobs"))[1].split())
-    assert all(text in shown for text in ("settings.lease 1m", "settings.retention 14d", '"per": "2m"'))
+    assert all(text in shown for text in ("settings.lease 1m", "settings.retention 0", '"per": "2m"'))
 
 
 async def test_tsv_has_only_rows(trimaran):

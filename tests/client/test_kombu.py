@@ -299,7 +299,7 @@ def advance(cluster: TestClient, seconds: int) -> None:
 @pytest.mark.slow
 def test_kombu_expires_deletes_an_unused_queue_and_a_declaration_is_a_use(scenario, cluster):
     Queue("q", expires=300)(scenario.connection.channel()).declare()
-    assert cluster.queue("q").info()["settings"]["retention_ms"] == 14 * 86_400_000
+    assert cluster.queue("q").info()["settings"]["retention_ms"] == 0
     advance(cluster, 250)
     Queue("q", expires=300)(scenario.connection.channel()).declare()
     advance(cluster, 250)

@@ -48,7 +48,6 @@ async def test_delivery_policy_from_a_file_reaches_http_subscriptions(operator):
 @pytest.mark.parametrize(
     ("path", "body", "error"),
     [
-        ("queues/a", {"sqs": {"VisibilityTimeout": "600"}}, "Set lease instead"),
         ("queues/a", {"sqs": {"Policy": "not json"}}, "Invalid value for the parameter Policy"),
         ("queues/a", {"sqs": {"QueueArn": "x"}}, "Unknown Attribute"),
         ("queues/a", {"sqs": {"SqsManagedSseEnabled": "False"}}, "another spelling"),
@@ -115,7 +114,7 @@ async def test_values_without_effect_are_applied_with_a_warning(operator):
     text = 'schedules.s = { queue = "z", every = "1h", message.body = "ü" }\n'
     text += 'queues.a.dead_letter_queue = "z"\n[queues.z]\n'
     await operator.apply(text)
-    text += 'dead_letters_from = []\nbody_bytes_max = 1\nsqs.VisibilityTimeout = "600"\n'
+    text += 'dead_letters_from = []\nbody_bytes_max = 1\nsqs.QueueArn = "x"\n'
     assert "Applied." in await operator.apply(text + """[topics.t]\nsns.DeliveryPolicy = '{"htp": {}}'""")
     assert re.findall(r"warning: .*toml:(\d)", operator.err) == ["1", "2", "6", "8"]
 
@@ -141,7 +140,9 @@ async def test_export_keeps_an_explicit_throughput_scope_and_all_digits_of_a_fil
 
 
 async def test_diff_warns_of_a_placeholder_and_of_a_fifo_name_without_order(operator):
-    text = f'[queues."a.fifo".push]\nurl = "{operator.endpoint.url}"\nheaders.Authorization = "Bearer ${{TOKEN}}"'
+    await operator.node.client.submit(PutQueue("a.fifo", QueueSettings()), timeout_ms=1000)
+    text = '[queues."a.fifo"]\n'
+    text += f'[queues."a.fifo".push]\nurl = "{operator.endpoint.url}"\nheaders.Authorization = "Bearer ${{TOKEN}}"'
     await operator.diff(text, code=5)
     assert '{ env = "NAME" }: queues."a.fifo".push' in operator.err
     assert 'expect order from the name: queues."a.fifo"' in operator.err

@@ -67,7 +67,7 @@ async def test_terminal_leaves_time_to_cancel_only_before_a_loss(
 @pytest.mark.parametrize("do", [{"do": "review"}, UNDO])
 async def test_console_shows_the_loss_before_it_saves(operator, do):
     visitor = Visitor(operator.node)
-    form = {"was.retention_ms": "14 d", "retention_ms": "90m"}
+    form = {"was.retention_ms": "0", "retention_ms": "90m"}
     assert LOSS in (await visitor.send("/queues/a/settings", form | do)).text
     assert await remaining(operator) == 42
     await visitor.send("/queues/a/settings", form | {"do": "save"})

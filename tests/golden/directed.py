@@ -126,6 +126,7 @@ def scripts() -> list[Script]:
     cases += (_all_owners, _appended_ids)
     cases += (_losses, _ages_and_continuing_losses)
     cases += (_senders,)
+    cases += (_unlimited_retention,)
     return [case().script for case in cases]
 
 
@@ -705,6 +706,26 @@ def _ages_and_continuing_losses() -> Writer:
         log.do(Send("r", 1), Send("r", 1), Receive("r", 1, MINUTE_MS, token))
         log.do(Ack("r", [Claim(token, 2 * token - 2, 1)]))
         log.after(pause_ms)
+    return log
+
+
+def _unlimited_retention() -> Writer:
+    log = Writer("queues without a lifetime")
+    log.do(RaiseLevel(12))
+    log.queue("old")
+    log.queue("q", retention_ms=0)
+    log.do(RaiseLevel(13))
+    log.do(queues.PutQueue("q", QueueSettings(retention_ms=0), by_program=True))
+    log.do(queues.PutQueue("chosen", QueueSettings(retention_ms=14 * DAY_MS), by_program=True))
+    for name in ("old", "q"):
+        log.send(name, 2, ttl_ms=DAY_MS)
+        log.do(Receive(name, 1, MINUTE_MS, 1), Nack(name, [Claim(1, 1, 1)], give_up=True))
+        log.send(name, delay_ms=DAY_MS)
+    log.after(14 * DAY_MS)
+    log.queue("old", retention_ms=0)
+    log.after(400 * DAY_MS)
+    log.queue("q", retention_ms=DAY_MS)
+    log.after(MINUTE_MS)
     return log
 
 

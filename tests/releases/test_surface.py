@@ -42,7 +42,7 @@ EARLIER = [
     ("cluster/node_settings.py", r"ge=1, le=64\)", "ge=1, le=65)", ["trimaran serve --gateways"]),
     ("trimaran/client/blocking.py", r"def purge\(", "def clear(", ["trimaran.Queue.clear"]),
     ("trimaran/taskiq.py", r'queue: str = "taskiq"', 'queue: str = "x"', ["trimaran.taskiq.TrimaranBroker(queue=)"]),
-    ("storage/settings.py", r"14 \* DAY_MS$", "13 * DAY_MS", ["Settings.retention_ms"]),
+    ("storage/settings.py", r"30 \* SECOND_MS$", "20 * SECOND_MS", ["Settings.lease_ms"]),
     ("api/native/messages/receive.py", r"le=WAIT_MS_MAX", "le=WAIT_MS_MAX + 1", ["Receive.wait_ms"]),
     ("api/http/refusal_table.py", r"QUEUE_LIMIT: \(409", "QUEUE_LIMIT: (507", ["urn:trimaran:queue-limit"]),
     ("api/monitoring/metrics/replicas.py", r'"trimaran_term"', '"trimaran_epoch"', ["trimaran_epoch"]),

@@ -262,3 +262,35 @@ def test_level_7_ttl_survives_a_patch(delay_ms):
     queues.do(RaiseLevel(8))
     queues.do(ChangeMessage("q", 1, delay_ms=1000))
     queues.expires_in(1000 + 5 * MINUTE_MS)
+
+
+YEARS_MS = 1000 * DAY_MS
+
+
+def test_unlimited_retention_keeps_ready_retried_and_dead_messages():
+    shard = Queues(retention_ms=0)
+    shard.add()
+    shard.fail(give_up=True)
+    shard.add()
+    shard.add(delay_ms=HOUR_MS)
+    shard.add(ttl_ms=HOUR_MS)
+    shard.after(YEARS_MS)
+    assert shard.states() == ["dead", "ready", "ready"]
+
+
+def test_unlimited_retention_keeps_an_expired_message_that_no_dead_letter_queue_takes():
+    shard = Queues(retention_ms=0, on_expiry="dead_letter", dead_letter_queue="missing")
+    shard.add(ttl_ms=HOUR_MS)
+    shard.after(HOUR_MS)
+    shard.after(YEARS_MS)
+    assert shard.states() == ["dead"]
+
+
+def test_unlimited_retention_applies_to_the_backlog_and_can_be_limited_again():
+    shard = Queues()
+    shard.add(delay_ms=DAY_MS)
+    shard.after(DAY_MS)
+    shard.put(retention_ms=0)
+    shard.after(DAY_MS)
+    shard.put(retention_ms=3 * DAY_MS)
+    shard.expires_in(2 * DAY_MS)

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 
 SETTINGS = st.builds(
     QueueSettings,
-    retention_ms=st.sampled_from([MINUTE_MS, MINUTE_MS, 3 * MINUTE_MS]),
+    retention_ms=st.sampled_from([MINUTE_MS, MINUTE_MS, 3 * MINUTE_MS, 0]),
     attempts_max=st.sampled_from([0, 1, 2]),
     dead_letter_queue=st.sampled_from([None, "dead", "none"]),
     on_expiry=st.sampled_from(["drop", "dead_letter"]),
@@ -39,10 +39,11 @@ TTLS = st.sampled_from([0, 0, 25_000, 150_000])
 class Lifetimes(ModelComparison):
     """One queue and its dead-letter queue, with times near their retention."""
 
-    @initialize(level=st.sampled_from([7, 7, 8, LEVEL_MAX]), chosen=SETTINGS)
+    @initialize(level=st.sampled_from([7, 7, 8, LEVEL_MAX, LEVEL_MAX]), chosen=SETTINGS)
     def begin(self, level, chosen):
         self.prepare(level=level)
         self.add(1, PutQueue("dead", QueueSettings(retention_ms=2 * MINUTE_MS)))
+        self.add(1, PutQueue("a", QueueSettings()))
         self.add(1, PutQueue("a", chosen))
         self.propose(1)
 

@@ -381,6 +381,8 @@ def attributes_of(info: QueueInfo, location: Location = DEFAULT_LOCATION) -> dic
     if settings.sqs.get("KmsMasterKeyId"):
         attributes["SqsManagedSseEnabled"] = "false"
     attributes |= {name: str(getattr(settings, setting) // unit) for name, (setting, unit) in SETTINGS.items()}
+    if not settings.retention_ms:  # SQS has no unlimited retention, and its tools expect a value within its range
+        attributes["MessageRetentionPeriod"] = str(INTEGERS["MessageRetentionPeriod"][1])
     if settings.dead_letter_queue is not None and settings.attempts_max:
         policy = RedrivePolicy(location.queue_arn(settings.dead_letter_queue), settings.attempts_max)
         attributes["RedrivePolicy"] = msgspec.json.encode(policy).decode()

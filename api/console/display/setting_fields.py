@@ -14,9 +14,8 @@ import msgspec
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.input.queue_settings import parse_queue_setting
 from trimaran.storage.setting_declarations import Section
-from trimaran.storage.settings import LABELS_MAX, PARTS, SETTINGS, QueueSettings, out_of_range, part_defaults
+from trimaran.storage.settings import DEFAULTS, LABELS_MAX, PARTS, SETTINGS, QueueSettings, out_of_range, part_defaults
 
-DEFAULTS = {name: field.default for name, field in SETTINGS.items()}
 CHOICES = {
     name: ("false", "true") if field.type is bool else get_args(field.type)
     for name, field in SETTINGS.items()
@@ -115,7 +114,7 @@ def canonical(name: str, value: Any) -> Any:
 
 def placeholders() -> dict[str, str]:
     """Return the hint that each field shows while it is empty: usually its default."""
-    hints = {name: field.declared.hint or text_of(name, field.default) for name, field in SETTINGS.items()}
+    hints = {name: field.declared.hint or text_of(name, DEFAULTS[name]) for name, field in SETTINGS.items()}
     hints |= {name: f"e.g. {SETTINGS[name].declared.example}" for name in LABELS_MAX}
     for name, parts in PARTS.items():
         hints |= {f"{name}.{part}": each.declared.hint or text_of(part, each.default) for part, each in parts.items()}

@@ -19,7 +19,7 @@ _DESCRIPTIONS = {
     history.CANCELLED: ("It was cancelled{at}", _RESEND),
     history.EXPIRED: (
         "It expired{at}",
-        f"{_RESEND} To keep messages longer, raise ttl_ms or the queue's retention_ms (at most 366 days).",
+        f"{_RESEND} To keep messages longer, raise ttl_ms or the queue's retention_ms, or set that to 0.",
     ),
     history.DROPPED: (
         "It was evicted from the full queue{at}",

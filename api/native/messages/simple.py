@@ -27,6 +27,7 @@ from trimaran.api.http.request import (
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.messages.receive import LeaseRemaining, delivered, lease_fields
 from trimaran.api.native.messages.settle import settle
+from trimaran.api.native.queue_defaults import with_defaults
 from trimaran.api.openapi.examples import AT, Example
 from trimaran.api.openapi.route import AFTER_ID, KEY, LIMIT, Route, Section
 from trimaran.cluster.client.reply import Reply
@@ -40,7 +41,6 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
 from trimaran.storage.rights import Right
-from trimaran.storage.settings import QueueSettings
 
 QUEUE = "default"
 
@@ -102,7 +102,7 @@ async def _on_default(request: web.Request, operation: Returns[OutcomeT], block:
     except Problem as problem:
         if problem.status != 404:
             raise
-    await submit(request, PutQueue(QUEUE, QueueSettings()), keyed=False)
+    await submit(request, PutQueue(QUEUE, await with_defaults(request, QUEUE, {}, None)), keyed=False)
     return await submit(request, operation, block)
 
 

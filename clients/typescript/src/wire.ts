@@ -146,6 +146,7 @@ export interface components {
       oldest: string | null;
       counts: components["schemas"]["Counts"];
       last_id: number;
+      old_default_retention?: boolean;
       active?: string;
       filters?: components["schemas"]["QueueFilter"][];
     };

@@ -21,7 +21,7 @@ from trimaran.storage.records.push import Health, PushTarget
 from trimaran.storage.rules.push_versions import store_target
 from trimaran.storage.rules.queues import put_queue
 from trimaran.storage.rules.topics import find_subscription, put_subscription
-from trimaran.storage.settings import QueueSettings
+from trimaran.storage.settings import default_settings
 from trimaran.storage.subscription_queues import PENDING_PATTERN, subscription_queue, topic_and_subscription
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -41,7 +41,7 @@ def put_http_subscription(work: UnitOfWork, operation: PutHttpSubscription) -> O
         return Refused(SUBSCRIPTION_CHANGED)
     if old is None and topic.subscriptions >= SUBSCRIPTIONS_MAX:
         return Refused(SUBSCRIPTION_LIMIT, SUBSCRIPTIONS_MAX)
-    settings = operation.applied_to(QueueSettings() if queue is None else queue.settings)
+    settings = operation.applied_to(default_settings(work.level) if queue is None else queue.settings)
     if isinstance(outcome := put_queue(work, PutQueue(name, settings, owner=operation.owner)), Refused):
         return outcome
     put = PutSubscription(

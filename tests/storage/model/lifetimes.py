@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -24,8 +25,8 @@ class Lifetimes:
         """Whether a ready or dead message has expired."""
         return self.end_ms(queue, message) <= self.model.now_ms
 
-    def end_ms(self, queue: Queue, message: Message) -> int:
-        retention_ms = queue.settings.retention_ms
+    def end_ms(self, queue: Queue, message: Message) -> float:
+        retention_ms = queue.settings.retention_ms or math.inf
         if self.model.level < 8:
             return message.expires_ms or message.sent_ms + retention_ms
         start_ms = max(message.sent_ms, message.start_ms)

@@ -296,6 +296,8 @@ class Naive:
 
     def put_queue(self, operation: PutQueue) -> Outcome:
         queue, settings = self.queues.get(operation.queue), operation.settings
+        if self.level < 13 and not settings.retention_ms:
+            return Refused(refusals.MALFORMED)
         stay = settings.dead_letter_queue is not None and settings.dead_letter_queue not in self.queues
         if operation.only_new and queue is not None:
             return Refused(refusals.QUEUE_EXISTS)

@@ -14,6 +14,7 @@ from trimaran.storage.operations.owners import SetOwner
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records.owners import ResourceOwner
+from trimaran.storage.settings import QueueSettings
 
 if TYPE_CHECKING:
     from tests.storage.model.naive import Naive
@@ -40,11 +41,11 @@ class Owners:
         found |= {f"schedule:{name}": {} for name in self.model.schedules.known}
         found |= {f"quota:{pattern}": {} for pattern in self.model.quotas.known}
         for name, queue in self.model.queues.items():
-            given = msgspec.to_builtins(queue.settings)
+            given = msgspec.to_builtins(queue.settings) | {"retention_ms": queue.settings.retention_ms}
             given.pop("fifo", None)
             for field in ("tags", "sqs"):
                 given |= {f"{field}.{member}": text for member, text in given.pop(field, {}).items()}
-            defaults = type(queue.settings)()
+            defaults = QueueSettings(retention_ms=0) if self.model.level >= 13 else QueueSettings()
             found[f"queue:{name}"] = {
                 field: value for field, value in given.items() if value != getattr(defaults, field, None)
             }

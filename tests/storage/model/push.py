@@ -106,7 +106,8 @@ class Push:
         is_new = name not in self.targets
         if put.instead_of != self.version_of(name) or (is_new and put.name in topic.subscriptions):
             return Refused(refusals.SUBSCRIPTION_CHANGED)
-        settings = QueueSettings() if is_new else self.model.queues[name].settings
+        new = QueueSettings(retention_ms=0) if self.model.level >= 13 else QueueSettings()
+        settings = new if is_new else self.model.queues[name].settings
         settings = replace(settings, attempts_max=put.attempts_max, backoff=put.backoff, rate=put.rate)
         if put.dead_letter_queue:
             settings = replace(settings, dead_letter_queue=put.dead_letter_queue, on_expiry="dead_letter")

@@ -78,7 +78,8 @@ def _retained(queue: QueueOut) -> int:
 def _has_expired(queue: QueueOut, restored_to: datetime, now: datetime) -> bool:
     """Whether the oldest message is past its retention. Only ready messages have a known age."""
     oldest = min(restored_to, datetime.fromisoformat(queue["oldest"])) if queue["oldest"] else restored_to
-    return _retained(queue) > 0 and oldest + timedelta(milliseconds=queue["settings"]["retention_ms"]) < now
+    retention = timedelta(milliseconds=queue["settings"]["retention_ms"])
+    return _retained(queue) > 0 and timedelta() < retention < now - oldest
 
 
 @runner

@@ -111,4 +111,4 @@ def _make(client: Client, plan: Plan, secrets: dict[str, str], change: Change) -
 def _is_as_planned(client: Client, plan: Plan, queue: Resource) -> bool:
     """Whether a queue has its planned settings already, as when several nodes apply one file at the same time."""
     settings = client.request("GET", queue.path, returns=QueueOut)["settings"]
-    return not changed_fields(definition("queue", settings), plan.final[queue])
+    return not changed_fields(definition("queue", settings, plan.state.level), plan.final[queue])

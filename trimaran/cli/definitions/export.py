@@ -29,7 +29,9 @@ def exported(state: ClusterState, scope: Scope, *, with_programs: bool) -> dict[
         each: fields if with_programs else _without_program_settings(state, each)
         for each, fields in scope.definitions.items()
     }
-    return {each: found[each] for each in with_dependencies(filter(is_wanted, found), found)}
+    wanted = with_dependencies(filter(is_wanted, found), found)
+    # Without this line in the file, another cluster would get a FIFO queue or topic in place of a standard one.
+    return {each: ({"fifo": False} if each.has_fifo_name else {}) | found[each] for each in wanted}
 
 
 def omissions(state: ClusterState, scope: Scope, definitions: dict[Resource, Fields]) -> list[str]:
@@ -38,7 +40,7 @@ def omissions(state: ClusterState, scope: Scope, definitions: dict[Resource, Fie
     for resource, fields in scope.definitions.items():
         if resource not in definitions:
             counts[state.unmanaged.get(resource, f"{resource.kind}s of programs")] += 1
-        elif definitions[resource] != fields:
+        elif not fields.items() <= definitions[resource].items():
             counts[f"{resource.kind}s' pauses and settings of programs"] += 1
     del counts[SNS_QUEUES]
     return [f"{reason} ({count:,})" for reason, count in counts.items()] + [
@@ -58,4 +60,5 @@ def _without_program_settings(state: ClusterState, resource: Resource) -> Fields
         return state.definitions[resource]
     omitted = {*owner.program_settings, "paused"} - owner.file_settings
     settings = settings_of(resource.kind, state.definitions[resource])
-    return definition(resource.kind, fields_of({name: settings[name] for name in settings if name not in omitted}))
+    kept = fields_of({name: settings[name] for name in settings if name not in omitted})
+    return definition(resource.kind, kept, state.level)

@@ -20,11 +20,11 @@ from trimaran.cli.definitions.push import plan_target
 from trimaran.cli.definitions.quotas import excesses
 from trimaran.cli.definitions.reader import DefinitionsFile
 from trimaran.cli.definitions.resources import (
-    DEFAULTS,
     Fields,
     IneffectiveError,
     InvalidError,
     Resource,
+    defaults_at,
     definition,
     references,
     with_dependencies,
@@ -220,7 +220,9 @@ class Plan:
         # the value from the file, so that the node can reject it.
         if given.get("dedup_scope", "topic") != "topic":
             wanted["dedup_scope"] = given["dedup_scope"]
-        return definition(resource.kind, wanted)
+        if resource.has_fifo_name:
+            wanted.setdefault("fifo", "fifo" in current or resource not in self.state.definitions)
+        return definition(resource.kind, wanted, self.state.level)
 
     def _conflicts(self, deleted: Collection[Resource]) -> Iterator[InvalidError]:
         state = self.state
@@ -258,6 +260,8 @@ class Plan:
         if old is not None and not changed_fields(old, new):
             return None
         body = topic_request(old or {}, new) if resource.kind == "topic" else new
+        if resource.has_fifo_name:  # a node reads an omitted `fifo` from the name, so it must see a false one
+            body = {"fifo": False} | body
         response = self._check(resource, self._without_program_attributes(resource, body))
         if self.state.is_hidden(resource):
             self.not_compared.append(dotted(resource.table))
@@ -274,7 +278,7 @@ class Plan:
 
     def _queue_update(self, resource: Resource, names: list[str], lines: list[str]) -> Change:
         queue = self.state.queues[resource.name]
-        new = DEFAULTS["queue"] | self.final[resource]
+        new = defaults_at(self.state.level, "queue") | self.final[resource]
         settings = queue["settings"]
         changed = {name: new[name] for name in names}
         if changed.keys() & {"attempts_max", "tags"} and not has_attempts_tag(new):

@@ -8,13 +8,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from decimal import Decimal
+from functools import cache
 from typing import Any, Literal, NamedTuple
 
-import msgspec
+from msgspec.structs import asdict
 
 from trimaran.cli.terminal.client import path_of
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.records.push import PushSettings
-from trimaran.storage.settings import PARTS, QueueSettings, part_defaults
+from trimaran.storage.settings import FIFO_SUFFIX, PARTS, default_settings, part_defaults
 
 Kind = Literal["queue", "push", "topic", "subscription", "schedule", "quota"]
 Fields = dict[str, Any]
@@ -24,7 +26,7 @@ KeyPath = tuple[str, ...]
 SECTIONS: dict[str, Kind] = {"queues": "queue", "topics": "topic", "schedules": "schedule", "quotas": "quota"}
 _PUSH = PushSettings(b"")
 DEFAULTS: dict[Kind, Fields] = {
-    "queue": msgspec.structs.asdict(QueueSettings()),
+    "queue": asdict(default_settings(LEVEL_MAX)),
     "push": dict.fromkeys(("url", "secret"))
     | {"headers": {}, "timeout_ms": _PUSH.timeout_ms, "concurrency": _PUSH.concurrency, "format": _PUSH.format},
     "topic": {"fifo": False, "dedup_scope": "topic", "tags": {}, "sns": {}},
@@ -57,6 +59,11 @@ class Resource(NamedTuple):
         if self.kind in ("push", "subscription"):
             return Resource("queue" if self.kind == "push" else "topic", self.name)
         return None
+
+    @property
+    def has_fifo_name(self) -> bool:
+        """Whether this is a queue or a topic that is created with FIFO order because of its name."""
+        return self.kind in ("queue", "topic") and self.name.endswith(FIFO_SUFFIX)
 
     @property
     def table(self) -> KeyPath:
@@ -104,9 +111,15 @@ class IneffectiveError(InvalidError):
     """
 
 
-def definition(kind: Kind, fields: Mapping[str, Any]) -> Fields:
-    """Return the settings among `fields` that differ from their defaults."""
-    return _without_defaults(fields, DEFAULTS[kind])
+@cache
+def defaults_at(level: int, kind: Kind) -> Fields:
+    """Return the defaults of a kind of resource in a cluster of this level."""
+    return asdict(default_settings(level)) if kind == "queue" else DEFAULTS[kind]
+
+
+def definition(kind: Kind, fields: Mapping[str, Any], level: int = LEVEL_MAX) -> Fields:
+    """Return the settings among `fields` that differ from their defaults in a cluster of this level."""
+    return _without_defaults(fields, defaults_at(level, kind))
 
 
 def _without_defaults(fields: Mapping[str, Any], defaults: Fields) -> Fields:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from decimal import Decimal
 
-from trimaran.api.responses import OwnerOut, QueueOut, QuotasOut, TopicOut
+from trimaran.api.responses import OwnerOut, QueueOut, QuotasOut, Status, TopicOut
 from trimaran.cli.definitions.connection import Progress
 from trimaran.cli.definitions.owners import Owner
 from trimaran.cli.definitions.push import exported_target
@@ -34,6 +34,7 @@ class ClusterState:
     def __init__(self, client: Client) -> None:
         """Raises `CommandError`."""
         self._client = client
+        self.level = client.request("GET", "/v1/cluster", returns=Status)["level"]
         self.definitions: dict[Resource, Fields] = {}
         self.unmanaged: dict[Resource, str] = {}
         self.queues = {each["queue"]: each for each in client.pages("/v1/queues", "queue", returns=QueueOut)}
@@ -89,10 +90,10 @@ class ClusterState:
         tag itself, because the file must then be compared with the stored values.
         """
         if queue.name in self.queues:
-            self.definitions[queue] = definition("queue", self.queues[queue.name]["settings"])
+            self.definitions[queue] = definition("queue", self.queues[queue.name]["settings"], self.level)
 
     def _add(self, resource: Resource, fields: Fields, unmanaged: str = "") -> None:
-        self.definitions[resource] = definition(resource.kind, fields)
+        self.definitions[resource] = definition(resource.kind, fields, self.level)
         if unmanaged:
             self.unmanaged[resource] = unmanaged
 
