@@ -247,7 +247,14 @@ async def test_set_queue_attributes_keeps_native_settings(sqs_json: Caller) -> N
     client = sqs_json.gateway.client
     found = (await client.submit(GetQueue("jobs"), timeout_ms=1)).outcome
     assert isinstance(found, QueueInfo)
-    assert found.settings == QueueSettings(lease_ms=5000, history_ms=60_000, attempts_max=3, delay_ms=2000)
+    assert found.settings == QueueSettings(**settings, delay_ms=2000, retention_ms=0)
+
+
+async def test_queue_without_a_lifetime_reports_the_longest_retention_of_sqs(sqs_json: Caller) -> None:
+    await validated_requests.ask(sqs_json.gateway, "PUT", "/v1/queues/kept", {})
+    longest = {"MessageRetentionPeriod": "1209600"}
+    assert (await sqs_json("GetQueueAttributes", QueueUrl="kept", AttributeNames=[*longest]))["Attributes"] == longest
+    await sqs_json("CreateQueue", QueueName="kept", Attributes=longest)
 
 
 async def test_concurrent_queue_changes_are_both_kept(sqs: Caller, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,6 +3,7 @@
 from contextlib import closing
 
 import pytest
+from msgspec.structs import replace
 
 from tests.storage.harness import ALL_KINDS, Place, at_level
 from tests.storage.model.invariants import check_records
@@ -15,12 +16,14 @@ from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.push.commands import PutHttpSubscription
 from trimaran.storage.operations.push.queries import GetPushTarget, ListPushTargets
+from trimaran.storage.operations.queues import GetQueue, PutQueue
 from trimaran.storage.operations.quotas import PutQuota
 from trimaran.storage.operations.redrive import StartRedrive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import PutRegistration
 from trimaran.storage.operations.topics import DeleteSubscription, DeleteTopic
 from trimaran.storage.operations.transactions import Committed
+from trimaran.storage.queries.answer import answer
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.roles import matcher, matches
 from trimaran.storage.rules import splits
@@ -97,6 +100,10 @@ def test_subscription_queue_of_the_longest_topic_dead_letters_and_is_redriven(ki
         shard.run_redrives()
         assert ready() == [2, 0]
         shard.after(30 * DAY_MS)
+        assert ready() == [2, 0]
+        settings = answer(shard.store, GetQueue(queue))[0].settings
+        shard.do(PutQueue(queue, replace(settings, retention_ms=DAY_MS), instead_of=settings))
+        shard.after(0)
         assert ready() == [0, 2]
         shard.do(DeleteTopic(topic))
         shard.after(0)
