@@ -76,6 +76,16 @@ class BoundedHandler(ResponseHandler):
             self._payload.set_exception(aiohttp.ClientPayloadError())
         super().set_exception(*error)
 
+    def connection_lost(self, exc: BaseException | None) -> None:
+        """Fail an unfinished body if the connection was reset.
+
+        A body without a length ends when its connection closes. aiohttp's parser would take a reset for that end too.
+        """
+        if exc is not None and self._is_in_body():
+            self._parser = None
+            self.set_exception(aiohttp.ClientPayloadError())
+        super().connection_lost(exc)
+
     def close(self) -> None:
         """Close the connection. Use a TCP reset if part of the request is unsent and no response has begun.
 

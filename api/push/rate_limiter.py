@@ -1,6 +1,6 @@
 """The adaptive rate limiter of one push target: it finds the request rate that an overloaded endpoint accepts.
 
-The limiter works like the congestion control of TCP, with a refusal (429 or 503) in the place of a lost packet. The
+The limiter works like the congestion control of TCP, with a refusal (429 or 502 to 504) as the lost packet. The
 limiter counts accepted and refused requests in *samples* of about a second (`rate_samples.py`). After a sample that
 shows overload, the limiter decreases the rate to the rate that the endpoint has accepted. After any other sample, the
 limiter increases the rate by a factor that grows from sample to sample.

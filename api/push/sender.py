@@ -4,7 +4,7 @@ The IP address of each connection is checked against --push-allow just before co
 unusual spelling of the URL can therefore evade the check.
 
 The sender reads each response to its end before closing the connection, because many web frameworks cancel a request
-handler when the client disconnects.
+handler when the client disconnects. A response that does not end in time is therefore a failure, whatever its status.
 """
 
 from __future__ import annotations
@@ -37,11 +37,12 @@ from trimaran.common.pem import shared_system_context
 from trimaran.common.resolver import Resolver
 
 BUFFER_BYTES = 4096
-LARGE_BODY_BYTES = 64 * 1024
+LARGE_BODY_BYTES = 1024 * 1024
 LARGE_BODY_BYTES_PER_S = 8 * 1024 * 1024
 """The limit on the rate at which large response bodies are read, for all responses together.
 
-The limit bounds the CPU time that is spent on reading. The first `LARGE_BODY_BYTES` of each body are exempt.
+The limit bounds the CPU time that is spent on reading. The first `LARGE_BODY_BYTES` of each body are exempt, so
+that one endpoint's endless responses cannot make the ordinary responses of another time out.
 """
 KEEP_ALIVE_S = 1.5
 """How long an idle connection is kept for reuse.
@@ -145,23 +146,23 @@ class Sender:
         CURRENT_HANDLER.set(None)
         try:
             try:
-                return await self._exchange(url, headers, body, began_s + timeout_s, reuses=True)
+                return await self._exchange(url, headers, body, began_s, timeout_s, reuses=True)
             except (aiohttp.ClientConnectionError, ConnectionError):
                 handler = CURRENT_HANDLER.get()
                 is_early = time.monotonic() - began_s < min(STALE_S, timeout_s / 2)
                 if not (handler is not None and handler.may_have_been_stale and is_early):
                     raise
-            return await self._exchange(url, headers, body, began_s + timeout_s, reuses=False)
+            return await self._exchange(url, headers, body, began_s, timeout_s, reuses=False)
         except _ERRORS as error:
             result = _result_of_error(error, timeout_s)
             is_proxy_down = self._proxy is not None and _is_connect_error_of(error, self._proxy.url)
             return replace(result, reason=f"the proxy: {result.reason}") if is_proxy_down else result
 
     async def _exchange(
-        self, url: URL, headers: Mapping[str, str], body: bytes, deadline_s: float, *, reuses: bool
+        self, url: URL, headers: Mapping[str, str], body: bytes, began_s: float, timeout_s: float, *, reuses: bool
     ) -> Result:
         session = self._sessions.get((url.scheme, reuses)) or self._open_session(url.scheme, reuses=reuses)
-        left_s = max(deadline_s - time.monotonic(), 0.001)
+        left_s = max(began_s + timeout_s - time.monotonic(), 0.001)
         async with session.post(
             url,
             data=body if len(body) <= aiohttp.payload.TOO_LARGE_BYTES_BODY else io.BytesIO(body),
@@ -171,7 +172,8 @@ class Sender:
             proxy=self._proxy and self._proxy.url,
             proxy_headers=self._proxy and self._proxy.headers,
         ) as response:
-            result = result_of(response.status, response.headers.get("Retry-After", ""), time.time())
+            retry_after = response.headers.get("Retry-After", "")
+            result = result_of(response.status, retry_after, time.time(), response.headers.get("Date", ""))
             if self._proxy is not None and response.status == 407:
                 return _refused_by_proxy(response.status)
             # Keep no excerpt if the request carried the node's credentials for the proxy. An error page from the proxy
@@ -181,15 +183,18 @@ class Sender:
             excerpt_bytes = 0 if is_hidden or is_compressed else self._excerpt_bytes
             if response.content.is_eof() and not excerpt_bytes:
                 return result
-            excerpt, is_broken = await self._read_body(response.content, excerpt_bytes)
-        if is_broken and result.kind is Kind.DELIVERED:
-            return Result(Kind.FAILED, f"{result.reason}, but the response broke off", result.status)
+            excerpt, error = await self._read_body(response.content, excerpt_bytes)
+        if error is not None and result.kind is Kind.DELIVERED:
+            what = f"did not end within {timeout_s:g} s" if issubclass(error, TimeoutError) else "broke off"
+            return Result(Kind.FAILED, f"{result.reason}, but the response {what}", result.status)
         return replace(result, excerpt=excerpt.decode(errors="replace"))
 
-    async def _read_body(self, content: aiohttp.StreamReader, excerpt_bytes: int) -> tuple[bytes, bool]:
+    async def _read_body(
+        self, content: aiohttp.StreamReader, excerpt_bytes: int
+    ) -> tuple[bytes, type[Exception] | None]:
         """Read a response's body until the body ends or the request times out.
 
-        Return the first `excerpt_bytes` of the body, and whether an error other than the timeout cut the body short.
+        Return the first `excerpt_bytes` of the body, and the type of the error that cut the body short, if any.
         """
         excerpt = b""
         try:
@@ -199,11 +204,9 @@ class Sender:
                     now_s = time.monotonic()
                     self._next_read_s = max(self._next_read_s, now_s) + len(data) / LARGE_BODY_BYTES_PER_S
                     await asyncio.sleep(self._next_read_s - now_s)
-        except TimeoutError:
-            pass
-        except _ERRORS:
-            return excerpt, not content.is_eof()
-        return excerpt, False
+        except _ERRORS as error:
+            return excerpt, None if content.is_eof() else type(error)
+        return excerpt, None
 
     def _open_socket(self, scheme: str, info: aiohttp.AddrInfoType) -> socket.socket:
         family, kind, protocol, _, (host, port, *_) = info

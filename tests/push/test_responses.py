@@ -21,10 +21,8 @@ def test_only_2xx_is_a_delivery():
                 "Thu Jan  1 00:02:00 1970",
             )
         ),
-        *(
-            (each, 0)
-            for each in ("", "0", "-1", "nan", "soon", "Thu, 01 Jan 1970 00:00:00 GMT", "1 Jan 99999999999 0:0")
-        ),
+        *((each, 1000) for each in ("0", "0.0001", "Thu, 01 Jan 1970 00:00:00 GMT")),
+        *((each, 0) for each in ("", "-1", "nan", "soon", "1 Jan 99999999999 0:0")),
     ],
     ids=lambda value: str(value)[:30],
 )
@@ -32,3 +30,8 @@ def test_retry_after_takes_seconds_and_dates(text, pause_ms):
     results = [result_of(status, text, 100) for status in (429, 503, 413, 500, 502, 200)]
     expected = [(pause_ms, 0)] * 2 + [(0, pause_ms)] * 3 + [(0, 0)]
     assert [(each.pause_ms, each.delay_ms) for each in results] == expected
+
+
+@pytest.mark.parametrize(("date", "pause_ms"), [("Thu, 01 Jan 1970 00:01:55 GMT", 5000), ("today", 20_000)])
+def test_retry_after_measures_a_date_from_a_valid_date_header(date, pause_ms):
+    assert result_of(429, "Thu, 01 Jan 1970 00:02:00 GMT", 100, date).pause_ms == pause_ms

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import ssl
+import struct
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -26,6 +27,7 @@ from trimaran.cluster.network.wire import MemberReport
 
 INVALID = "the response is not valid HTTP, or its headers exceed 32 KiB"
 BROKEN = "HTTP 200 OK, but the response broke off"
+UNFINISHED = "HTTP 200 OK, but the response did not end within 2 s"
 CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
 
 
@@ -79,9 +81,9 @@ async def test_url_is_sent_unchanged_with_its_credentials_as_a_header(hook):
 @pytest.mark.parametrize(
     ("head", "repeated", "reason"),
     [
-        (b"HTTP/1.1 200 secret\r\n\r\n", b"x" * 65536, "HTTP 200 OK"),
+        (b"HTTP/1.1 200 secret\r\n\r\n", b"x" * 65536, UNFINISHED),
         (b"HTTP/1.1 500 secret\r\n" + CHUNKED, b"1\r\nx\r\n" * 99, "HTTP 500 Internal Server Error"),
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n", None, "HTTP 200 OK"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n", None, UNFINISHED),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nx", b"", BROKEN),
         (b"HTTP/1.1 200 OK\r\n" + CHUNKED + b"1\r\nx\r\n", b"", BROKEN),
         (b"HTTP/1.1 200 OK\r\n" + CHUNKED + b"1\r\nx\r\nsecret\r\n", None, BROKEN),
@@ -125,10 +127,35 @@ async def test_endless_or_broken_response_ends_without_being_quoted(head, repeat
         closed.set()
 
     async with asyncio.timeout(20), await asyncio.start_server(respond, "127.0.0.1", 0) as server:
-        is_streaming = reason in ("HTTP 200 OK", "HTTP 500 Internal Server Error") and repeated != b""
+        is_streaming = reason in (UNFINISHED, "HTTP 500 Internal Server Error")
         result = await post(url_of(server), timeout_s=2 if is_streaming else 600)
         assert (result.reason, result.kind is Kind.DELIVERED) == (reason, reason.endswith(("OK", "No Content")))
         await closed.wait()
+
+
+@pytest.mark.parametrize(("is_reset", "reason"), [(False, "HTTP 200 OK"), (True, BROKEN)])
+async def test_response_without_a_length_is_complete_only_if_its_connection_closes_normally(is_reset, reason):
+    async def respond(reader, writer):
+        await reader.readuntil(b"\r\n\r\nx")
+        writer.write(b"HTTP/1.0 200 OK\r\n\r\nworking")
+        if is_reset:
+            writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        writer.close()
+
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        assert (await post(url_of(server))).reason == reason
+
+
+async def test_response_of_ordinary_size_does_not_wait_for_the_budget_of_large_ones(hook, monkeypatch):
+    monkeypatch.setattr(sender_module, "LARGE_BODY_BYTES_PER_S", 100_000)
+    hook.respond = lambda *_: web.Response(body=bytes(2**20))
+    assert (await post(hook.url, timeout_s=5)).kind is Kind.DELIVERED
+
+
+async def test_date_in_retry_after_is_measured_by_the_clock_of_the_endpoint(hook):
+    headers = {"Date": "Thu, 01 Jan 2015 00:00:00 GMT", "Retry-After": "Thu, 01 Jan 2015 00:00:07 GMT"}
+    hook.respond = lambda *_: web.Response(status=429, headers=headers)
+    assert (await post(hook.url)).pause_ms == 7000
 
 
 async def test_success_with_large_headers_is_a_delivery(hook):

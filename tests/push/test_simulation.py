@@ -16,7 +16,7 @@ from trimaran.storage.operations.push.queries import GetPushTarget
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import Backoff, QueueSettings
 
-FAILURES = [404, 429, 500, 502, 503]
+FAILURES = [404, 429, 500, 502, 503, 504]
 
 
 pytestmark = [pytest.mark.slow, pytest.mark.seeds(3)]
@@ -119,7 +119,7 @@ def test_long_requests_neither_stop_nor_slow_a_recovery(run, status, outage_s):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(("per_s", "status"), [(5, 429), (20, 503), (200, 429)])
+@pytest.mark.parametrize(("per_s", "status"), [(5, 429), (20, 502), (20, 503), (20, 504), (200, 429)])
 def test_rate_adapts_to_an_endpoint_with_a_rate_limit(run, per_s, status):
     async def story(world):
         free_s = 0
