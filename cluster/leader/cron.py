@@ -7,7 +7,7 @@ replicated state machine. No function in this module reads a clock.
 `trimaran.common.cron_syntax` parses the expressions. The library `cronsim` does the date arithmetic. This module
 handles changes of the local time, such as daylight saving time, in the way that Debian's cron documents:
 
-- A schedule has a *fixed time* if none of its second, minute and hour fields starts with `*`, as in "30 2 * * *". If
+- A schedule has a *fixed time* if neither its minute nor its hour field starts with `*`, as in "30 2 * * *". If
   the clocks skip 02:30, this schedule fires right after the change. If 02:30 occurs twice, the schedule fires only the
   first time.
 - Any other schedule fires whenever the local time matches. It does not fire for a skipped time, and it fires twice for
@@ -70,7 +70,7 @@ class Cron:
 
     @property
     def _is_fixed(self) -> bool:
-        return not any(field.startswith("*") for field in self.expression.split()[:-3])
+        return not any(field.startswith("*") for field in self.expression.split()[-5:-3])
 
     def _fixed_after(self, after: datetime) -> datetime | None:
         for local in self._calendar(self._local(after)):
@@ -161,7 +161,7 @@ def parse_every(every_ms: int) -> Every:
 
 
 def unwrap_ranges(expression: str) -> str:
-    """Rewrite ranges that wrap around, such as SAT-SUN, NOV-FEB or 22-2, as lists.
+    """Rewrite ranges that wrap around, such as SAT-SUN, NOV-FEB or 22-2, as lists, and 9-9/2 as 9.
 
     Raises `ScheduleError`, with a position in `expression`, if an expression with such a range is invalid in another
     way.

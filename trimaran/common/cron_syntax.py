@@ -27,7 +27,7 @@ FIELDS = ("second", "minute", "hour", "day of month", "month", "day of week")
 FIELD = re.compile(r"\S+")
 _DAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
 _MONTHS = ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC")
-_RANGE = re.compile(r"(\w{1,3})-(\w{1,3})(?:/([1-9]\d?))?", re.ASCII)
+_RANGE = re.compile(r"(\w{1,3})-(\w{1,3})(?:/0*([1-9]\d*))?", re.ASCII)
 
 
 class _Cycle(NamedTuple):
@@ -83,7 +83,7 @@ def normalize(expression: str) -> str:
             CronSim(" ".join(field[0] if each == name else "*" for each in FIELDS), datetime(2000, 1, 1))
         except CronSimError as error:
             raise ScheduleError("cron", field.start(), f"{field[0]} is not a valid {name}") from error
-    text = " ".join(field[0] for field in fields)
+    text = without_wraps(" ".join(field[0] for field in fields))
     with suppress(CronSimError):
         # Check that the expression fires at least once. `cronsim` searches the next 50 years. That is enough, because
         # within 50 years every date falls on every day of the week.
@@ -95,7 +95,8 @@ def normalize(expression: str) -> str:
 def without_wraps(expression: str) -> str:
     """Rewrite each range that wraps around, such as `FRI-MON`, as a list. The library `cronsim` rejects such ranges.
 
-    `FRI-MON` becomes `FRI,SAT,SUN,MON`.
+    `FRI-MON` becomes `FRI,SAT,SUN,MON`. A range of one value with a step, such as `9-9/2`, becomes that value, because
+    `cronsim` 2.8 would continue it to the end of the field.
     """
     fields = expression.split()
     if len(fields) not in (5, 6):
@@ -118,10 +119,10 @@ def _unwrap(term: str, cycle: _Cycle) -> str:
     first = cycle.value(found[1])
     last = cycle.value(found[2])
     step = int(found[3] or 1)
-    if first is not None and last is not None and first <= last:
+    if first is None or last is None or first < last:
         return term
-    if first is None or last is None:
-        return term
+    if first == last:
+        return found[1] if found[3] else term
     values = range(first, last + cycle.length + 1, step)
     if cycle.names:
         return ",".join(cycle.names[(value - cycle.first) % cycle.length] for value in values)

@@ -122,6 +122,27 @@ def test_six_field_expression_is_fixed_or_wildcard_by_its_hour_too() -> None:
     assert last.next_after(ms("2026-10-25T02:59:59+02:00")) == ms("2026-10-25T02:59:59+01:00")
 
 
+def test_seconds_do_not_decide_whether_a_time_is_fixed() -> None:
+    skipped = runs("*/30 15 2 * * *", "America/Chicago", "2027-03-13T12:00:00", 2)
+    assert skipped == ["03-14 03:00-0500", "03-15 02:15-0500"]
+    repeated = runs("*/30 15 1 * * *", "America/Chicago", "2027-11-06T12:00:00", 3)
+    assert repeated == ["11-07 01:15-0500", "11-07 01:15-0500", "11-08 01:15-0600"]
+
+
+@pytest.mark.parametrize(
+    ("given", "meant"),
+    [
+        ("0 9-9/2 * * *", "0 9 * * *"),
+        ("5-5/20 0,30-30/07 9 * * *", "5 0,30 9 * * *"),
+        ("0 9 3-03/5 feb-2/3 *", "0 9 3 feb *"),
+        ("0 9 * * MON-MON/2", "0 9 * * MON"),
+    ],
+)
+def test_range_of_one_value_with_a_step_is_that_value(given: str, meant: str) -> None:
+    assert runs(given, "UTC", "2027-01-01", 5) == runs(meant, "UTC", "2027-01-01", 5)
+    assert unwrap_ranges(given) == meant, "a leader of the last release reads the stored text"
+
+
 def test_hourly_fires_every_real_hour_and_aliases_match_their_names() -> None:
     hours = next_runs(parse_cron("@hourly", "Europe/Berlin"), ms("2026-10-24T20:30:00"), 8)
     assert {later - earlier for earlier, later in pairwise(hours)} == {3_600_000}
