@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from trimaran.storage.queries.task_names import DJANGO_TASKS, Call, is_object, nested, string
+from trimaran.storage.queries.task_names import DJANGO_TASKS, Call, is_object, is_string, nested, original, string
 
 READ_CHARACTERS = 1000
 """The maximum number of characters that are scanned in the positional arguments, and separately in the keyword
@@ -22,7 +22,11 @@ VALUE_CHARACTERS_MAX = 100
 ARGUMENTS_CHARACTERS_MAX = 300
 _WORKFLOW_ARGUMENTS = ('"$step"', '"$workflow"')
 """Keyword arguments that only link a call to its workflow. They are hidden, because the task does not receive them."""
-_TOKEN = re.compile(r""""(?:[^"\\]|\\.)*+"?|'(?:[^'\\]|\\.)*+'?|[][(){},]""", re.DOTALL)
+_CELERY_STRING = r"'(?:\\'|[^'])*'(?=[])},:])"
+"""A string in Celery's `argsrepr`, which escapes quotes but not backslashes. Only the delimiter after a string tells
+whether a quote behind a backslash ends that string.
+"""
+_TOKEN = re.compile(_CELERY_STRING + r"""|"(?:[^"\\]|\\.)*+"?|'(?:[^'\\]|\\.)*+'?|[][(){},]""", re.DOTALL)
 """Matches a bracket, a comma or a quoted string in JSON or in a Python `repr`. A string may lack its closing quote,
 because the text may have been truncated.
 """
@@ -46,7 +50,7 @@ def _argument_texts(call: Call) -> tuple[str, str]:
     """Return the call's positional arguments and its keyword arguments as two texts, cut off at `READ_CHARACTERS`."""
     envelope = call.envelope
     if is_object(envelope.arguments):
-        if envelope.task not in DJANGO_TASKS:
+        if string(envelope.task) not in DJANGO_TASKS:
             return "", _start_of_text(envelope.arguments)
         inner = nested(envelope.arguments)
         return _start_of_text(inner.args), _start_of_text(inner.kwargs)
@@ -54,18 +58,22 @@ def _argument_texts(call: Call) -> tuple[str, str]:
         return _start_of_text(envelope.args), _start_of_text(envelope.kwargs)
     # Celery repeats the arguments as text in the headers `argsrepr` and `kwargsrepr`. Prefer these headers to the body.
     # The headers are readable whichever serializer encoded the body, and the sender may have masked secrets in them.
-    positional = string(envelope.headers.argsrepr)[:READ_CHARACTERS]
-    keywords = string(envelope.headers.kwargsrepr)[:READ_CHARACTERS]
-    if positional or keywords:
-        return positional, keywords
-    body = string(envelope.body)[:READ_CHARACTERS]
+    headers = envelope.headers
+    if is_string(headers.argsrepr) or is_string(headers.kwargsrepr):
+        return string(headers.argsrepr)[:READ_CHARACTERS], string(headers.kwargsrepr)[:READ_CHARACTERS]
+    body = _with_characters(string(envelope.body)[:READ_CHARACTERS])
     parts = _split_elements(body) if body.startswith("[") else iter(["…"])
     return next(parts, ""), next(parts, "")
 
 
 def _start_of_text(value: msgspec.Raw) -> str:
-    text = bytes(memoryview(value)[:READ_CHARACTERS]).decode(errors="replace")
-    return text if text.startswith(("[", "{")) else ""
+    text = original(bytes(value))[:READ_CHARACTERS].decode(errors="replace")
+    return _with_characters(text) if text.startswith(("[", "{")) else ""
+
+
+def _with_characters(text: str) -> str:
+    """Replace the Unicode escapes in JSON text by their characters."""
+    return _ESCAPES.sub(_unescaped, text)
 
 
 def _arguments(positional: str, keywords: str) -> Iterator[str]:
@@ -103,16 +111,16 @@ def _split_elements(text: str) -> Iterator[str]:
 
 
 def _format_value(text: str) -> str:
-    text = _ESCAPES.sub(_unescaped, _LINE_BREAK.sub(" ", text))[: VALUE_CHARACTERS_MAX + 1]
+    text = _LINE_BREAK.sub(" ", text)[: VALUE_CHARACTERS_MAX + 1]
     if not text.isprintable():
         text = "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
     return _shortened(text, VALUE_CHARACTERS_MAX)
 
 
 def _unescaped(escapes: re.Match[str]) -> str:
-    """Decode a run of JSON's Unicode escapes. Keep the escapes if they stand for unprintable characters."""
+    """Decode a run of JSON's Unicode escapes. Keep the escapes if their characters are unprintable or need them."""
     text: str = json.loads(f'"{escapes[0]}"')
-    return text if text.isprintable() and text != "\\" else escapes[0]
+    return text if text.isprintable() and "\\" not in text and '"' not in text else escapes[0]
 
 
 def _shortened(text: str, length_max: int) -> str:

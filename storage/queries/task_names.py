@@ -5,6 +5,7 @@ The name is read from the message's body, so producers do not have to label thei
 
 from __future__ import annotations
 
+import json
 from binascii import a2b_base64
 
 import msgspec
@@ -16,6 +17,12 @@ ABSENT = msgspec.Raw(b'""')
 _BASE64_OBJECT = b"eyJ"
 """The first bytes of a base64-encoded JSON object. Kombu, Celery's messaging library, uses base64 to send over SQS."""
 _NO_RETRIES = (b'""', b"0", b'"0"', b"null")
+_PLACEHOLDERS = {b"NaN": b"0.0e-0000001", b"Infinity": b"0.0e-0000002", b"\\ud": b"\\u005cu005cud"}
+"""Python's JSON encoder writes NaN, infinity and lone surrogates, which msgspec refuses even in a member that it skips.
+
+Each placeholder is valid JSON wherever the text that it replaces can stand, inside a string too. Replacing them thus
+needs no parser. A `Raw` value keeps its placeholders, and `original` restores the text.
+"""
 
 
 class Nested(msgspec.Struct, frozen=True):
@@ -38,13 +45,13 @@ class Envelope(msgspec.Struct):
     Values of type `Raw` stay undecoded, and all other members are skipped, so a large body is cheap to decode.
     """
 
-    task: str = ""  # set by Trimaran's own task library and by Django tasks
+    task: msgspec.Raw = ABSENT  # set by Trimaran's own task library and by Django tasks
     arguments: msgspec.Raw = ABSENT
     headers: Nested = Nested()  # set by Celery
     body: msgspec.Raw = ABSENT
-    actor_name: str = ""  # set by dramatiq
+    actor_name: msgspec.Raw = ABSENT  # set by dramatiq
     options: msgspec.Raw = ABSENT
-    task_name: str = ""  # set by taskiq
+    task_name: msgspec.Raw = ABSENT  # set by taskiq
     labels: msgspec.Raw = ABSENT
     args: msgspec.Raw = ABSENT  # set by dramatiq and by taskiq
     kwargs: msgspec.Raw = ABSENT
@@ -72,6 +79,11 @@ def is_object(value: msgspec.Raw) -> bool:
     return bytes(memoryview(value)[:1]) == b"{"
 
 
+def is_string(value: msgspec.Raw) -> bool:
+    """Whether a JSON value is present, and is a string."""
+    return value is not ABSENT and bytes(memoryview(value)[:1]) == b'"'
+
+
 def nested(value: msgspec.Raw) -> Nested:
     """Decode a JSON object that is nested in an `Envelope`. If `value` is not a valid object, return `Nested()`."""
     try:
@@ -81,25 +93,50 @@ def nested(value: msgspec.Raw) -> Nested:
 
 
 def string(value: msgspec.Raw) -> str:
-    """Decode a JSON string. Return an empty string if `value` is not a string, or is not valid Unicode."""
+    """Decode a JSON string, and escape its lone surrogates. Return an empty string if `value` is not a string."""
+    return _decode_string(value).encode(errors="backslashreplace").decode()
+
+
+def _decode_string(value: msgspec.Raw) -> str:
     try:
-        return msgspec.json.decode(value, type=str)
+        return str(json.loads(original(bytes(value)).decode())) if is_string(value) else ""
     except ValueError:
         return ""
+
+
+def original(text: bytes) -> bytes:
+    """Return a part of an `Envelope` as its sender wrote it."""
+    for written, placeholder in _PLACEHOLDERS.items():
+        text = text.replace(placeholder, written)
+    return text
+
+
+def _decode_envelope(text: bytes | memoryview) -> Envelope:
+    try:
+        return msgspec.json.decode(text, type=Envelope)
+    except msgspec.DecodeError:
+        if text[:1] != b"{":
+            raise
+    text = bytes(text)
+    for written, placeholder in _PLACEHOLDERS.items():
+        text = text.replace(written, placeholder)
+    return msgspec.json.decode(text, type=Envelope)
 
 
 def find_call(body: bytes | memoryview) -> Call | None:
     """Return the task call that a message body describes, or None if the body is not JSON of a known task library."""
     try:
-        envelope = msgspec.json.decode(a2b_base64(body) if body[:3] == _BASE64_OBJECT else body, type=Envelope)
+        envelope = _decode_envelope(a2b_base64(body) if body[:3] == _BASE64_OBJECT else body)
     except (ValueError, RecursionError):
         return None
     if is_object(envelope.arguments):
-        name = string(nested(envelope.arguments).path) if envelope.task in DJANGO_TASKS else envelope.task
+        name = _decode_string(envelope.task)
+        if name in DJANGO_TASKS:
+            name = _decode_string(nested(envelope.arguments).path)
     elif is_object(envelope.kwargs):
-        name = envelope.actor_name or envelope.task_name
+        name = _decode_string(envelope.actor_name) or _decode_string(envelope.task_name)
     else:
-        name = string(envelope.headers.task)
+        name = _decode_string(envelope.headers.task)
     return Call(name, envelope) if 0 < len(name) <= NAME_CHARACTERS_MAX and name.isprintable() else None
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import os
 import subprocess
 import sys
@@ -59,6 +60,28 @@ def test_task_calls_of_celery(cluster, scheme):
         app.send_task("shop.login", ["hunter2"], queue=QUEUE, argsrepr="<hidden>")
     assert rows(cluster) == ["shop.charge(7, 'a, b', to={'x': (1, 2)})", "shop.pickled(8)", "shop.login(<hidden>)"]
     assert rows(cluster, "state=ready&task=shop.pickled") == ["shop.pickled(8)"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "options", "shown"),
+    [
+        (["C:\\in\\", "b", 5], {"kwargs": {"to": "D:\\", "n": 1}}, r"'C:\in\', 'b', 5, to='D:\', n=1"),
+        (["it's, ok", r"\u0041"], {}, r"'it\'s, ok', '\u0041'"),
+        (["caf\udce9.csv", math.nan], {}, r"'caf\udce9.csv', nan"),
+        (["hunter2"], {"kwargs": {"pin": 1}, "argsrepr": "", "kwargsrepr": ""}, ""),
+    ],
+)
+def test_task_arguments_of_celery_are_shown_as_celery_has_prepared_them(cluster, arguments, options, shown):
+    with Celery("shop", broker=cluster.url.replace("http", "trimaran"), set_as_current=False) as app:
+        app.send_task("shop.load", arguments, queue=QUEUE, **options)
+    assert rows(cluster, "state=ready&task=shop.load") == [f"shop.load({shown})"]
+
+
+@pytest.mark.parametrize("name", ["score", "NaN.Infinity", "\N{SAILBOAT}\N{ROWBOAT}"])
+@pytest.mark.parametrize("value", [math.nan, math.inf, -math.inf, "caf\udce9", ["\\ud", "NaN", math.nan, "\ud800"]])
+def test_task_call_may_hold_values_that_only_python_writes_as_json(name, value):
+    call = find_call(json.dumps({"actor_name": name, "args": [value], "kwargs": {"x": value}}).encode())
+    assert (call.name, format_arguments(call)) == (name, f"{json.dumps(value)}, x={json.dumps(value)}")
 
 
 def test_task_retry_of_celery_differs_from_a_countdown(cluster):
