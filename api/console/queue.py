@@ -84,7 +84,6 @@ async def _messages(
         return messages, {"after": messages[-1]["message_id"]} if len(messages) >= PAGE else {}
     if is_dead_letter_queue and filters.get("state") == "dead":
         filters = filters | {"state": "all"}
-    filters = filters | {"dead_only": "false"}
     deadline_s = time.monotonic() + SEARCH_S
     page = await visit.browse(name, **filters, limit=PAGE, cursor=params.get("cursor") or "0-0")
     summaries = page["messages"]

@@ -80,7 +80,8 @@ async def test_task_separates_groups_and_listings() -> None:
             ("", "ConnectionError", 1, 4),
             ("charge", "KeyError", 1, 7),
         ]
-        assert (await listed(node, "task=sync"), await listed(node, "task=")) == ([6, 2], [4])
+        assert (await listed(node, "task=sync"), await listed(node, "task=")) == ([8, 6, 2], [4])
+        assert await listed(node, "task=sync&dead_only=true") == [6, 2]
 
 
 @pytest.mark.parametrize(
@@ -133,11 +134,12 @@ async def test_task_grouping_is_the_default_only_at_a_terminal(monkeypatch, caps
         monkeypatch.setattr(command, "is_interactive", lambda: True)
         assert await shell("reasons", "jobs") == by_task
         assert "task" not in (await shell("reasons", "jobs", "--json"))[1]
+        await ask(visitor.node, "POST", f"{JOBS}/messages", {"body": '{"task":"sync","arguments":{}}'})
         await asyncio.to_thread(run, ["message", "list", "jobs", "--task", "sync", "--json"])
-        assert [json.loads(line)["message_id"] for line in capsys.readouterr().out.splitlines()] == [2, 6]
+        assert [json.loads(line)["message_id"] for line in capsys.readouterr().out.splitlines()] == [2, 6, 8]
         await shell("start", "jobs", "--task", "charge", "--reason-type", "ConnectionError")
         visitor.node.client.lead()
-        assert await listed(visitor.node, "state=ready") == [5, 3, 1]
+        assert await listed(visitor.node, "state=ready") == [8, 5, 3, 1]
 
 
 async def test_task_grouping_command_reports_that_it_stopped_early(monkeypatch, capsys) -> None:

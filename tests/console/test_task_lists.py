@@ -56,7 +56,7 @@ async def stage(node):
 
 async def ids(node, state, task="sync"):
     node.client.pass_time(1)
-    return sorted(await listed(node, f"state={state}&task={task}&dead_only=false"))
+    return sorted(await listed(node, f"state={state}&task={task}"))
 
 
 @pytest.fixture
@@ -73,7 +73,7 @@ async def test_task_filter_selects_each_state_and_dead_letters_by_default(node):
     await stage(node)
     assert {state: await ids(node, state) for state in SYNC} == SYNC
     assert (await ids(node, "delayed"), await ids(node, "all")) == ([2, 5], [1, 2, 4, 5, 6])
-    assert await listed(node, "task=sync") == await listed(node, "task=sync&state=all") == [1]
+    assert await listed(node, "task=sync&dead_only=true") == [1]
     messages = (await ask(node, "GET", f"{JOBS}/messages"))["messages"]
     retrying = [(each["message_id"], each["state"], each["last_error"]) for each in messages if "retrying" in each]
     assert retrying == [(number, "delayed", "ConnectionError: refused") for number in (2, 3)]
@@ -107,11 +107,11 @@ async def test_task_heads_the_message_in_each_command(node, shell):
     assert (await ask(node, "GET", f"{JOBS}/holders"))["holders"][0]["task"] == "sync"
 
 
-async def test_task_list_in_json_has_only_dead_letters_unless_a_state_is_given(node, shell):
+async def test_task_list_in_json_has_messages_of_every_state(node, shell):
     await stage(node)
     _, output, errors = await shell(node, "message list jobs --task sync --json")
-    assert (len(output.splitlines()), "--state all" in errors) == (1, True)
-    assert len((await shell(node, "message list jobs --task sync --state all --json"))[1].splitlines()) == 5
+    assert (len(output.splitlines()), errors) == (5, "")
+    assert len((await shell(node, "message list jobs --task sync --state dead --json"))[1].splitlines()) == 1
 
 
 async def test_task_arguments_and_errors_need_the_right_to_read(locked):

@@ -23,7 +23,7 @@ from trimaran.cli.message_filters import DryRun, State, Task, change_matching, r
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.messages import describe_call, read_attribute, show_message
 from trimaran.cli.terminal.options import Duration
-from trimaran.cli.terminal.output import Exit, UsageError, print_json, print_line, print_stderr, printable
+from trimaran.cli.terminal.output import Exit, UsageError, print_json, print_line, printable
 from trimaran.cli.terminal.prompt import Yes
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.streams import has_reader
@@ -73,17 +73,14 @@ def list_(
     trimaran message list orders --key order-7 --json | jq .message_id
     ```
 
-    With --json, the command prints one line for each message. If you combine --json with --task, only dead letters
-    are listed, unless you also give --state.
+    With --json, the command prints one line for each message.
     """
     filters = {name: value for name, value in (("state", state), ("task", task)) if value is not None}
     if filters and (after or key is not None):
         raise UsageError("--task and --state cannot be combined with --key or --after")
     client = connect()
-    if task is not None and json and state is None:
-        print_stderr("With --json, --task lists only dead letters. For the other messages too, add --state all")
-    elif task is not None or state in ("retrying", "scheduled"):
-        filters["dead_only"] = "false"
+    if task is not None:
+        filters["dead_only"] = "false"  # not the default of a 0.6 node
     listed = _list_matching(client, queue, filters) if filters else _list_by_id(client, queue, key, after, max_)
     found = 0
     for each in islice(listed, max_):

@@ -85,7 +85,6 @@ def selecting_query(
     if source:
         check_existing_name(source, "source")
     is_retrying = _IS_RETRYING_BY_FILTER.get(state)
-    dead_only = dead_only and state == "all"
     stored: Any = "delayed" if is_retrying is not None else "" if state == "all" else state
     return BrowseByState(
         name, stored, reason_type=reason_type, source=source, task=task, dead_only=dead_only, is_retrying=is_retrying
@@ -97,10 +96,12 @@ async def browse_messages(request: web.Request) -> web.Response:
     state = choice(request, "state", *get_args(StateFilter))
     after_ms, after_id = _read_cursor(request.query.get("cursor", "0-0"))
     limit = integer(request, "limit", LIMIT_DEFAULT, 1, LIMIT_MAX)
-    dead_only = choice(request, "dead_only", "true", "false") == "true"
+    dead_only = choice(request, "dead_only", "false", "true") == "true"
     oldest_first = choice(request, "order", "newest", "oldest") == "oldest"
     task = request.query.get("task")
     reason_type = request.query.get("reason_type")
+    if dead_only and task is None:
+        raise invalid("dead_only", "is only valid with task", "Name a task, or omit it.")
     source = request.query.get("source", "")
     wanted = selecting_query(request, state, task, reason_type, source, dead_only=dead_only)
     wanted = msgspec.structs.replace(
@@ -163,11 +164,7 @@ _PARAMETERS = [
     in_query("reason_type", {"type": "string"}, "Only dead letters with this type of reason."),
     in_query("source", {"type": "string"}, "Only dead letters from this queue."),
     in_query("task", {"type": "string"}, "Only messages of this task; if empty, of no task."),
-    in_query(
-        "dead_only",
-        {"enum": ["true", "false"], "default": "true"},
-        "Whether `task` selects only dead letters if `state` is `all`.",
-    ),
+    in_query("dead_only", {"enum": ["false", "true"], "default": "false"}, "With `task`: only its dead letters."),
     in_query("cursor", {"type": "string", "pattern": _CURSOR}, "The cursor of the previous page."),
     in_query("limit", {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT}),
     CONSISTENCY,
