@@ -47,6 +47,15 @@ async def test_receive_without_a_wait_sees_its_acks_in_a_fifo_queue(node: Gatewa
     assert [each["body"] for each in found["messages"]] == ["b"]
 
 
+@pytest.mark.parametrize(("fields", "bodies"), [({}, ["a", "c"]), ({"one_per_group": False}, ["a", "b", "c"])])
+async def test_receive_takes_one_message_of_each_fifo_group_by_default(node: Gateway, fields: dict, bodies) -> None:
+    await ask(node, "PUT", "/v1/queues/line", {"fifo": True})
+    messages = [{"body": body, "group": group} for body, group in ("ag", "bg", "ch")]
+    await ask(node, "POST", "/v1/queues/line/messages", {"messages": messages})
+    found = await ask(node, "POST", "/v1/queues/line/receive", {"max": 10} | fields)
+    assert [each["body"] for each in found["messages"]] == bodies
+
+
 async def test_receive_with_acks_is_retried_under_its_idempotency_key(node: Gateway) -> None:
     await send(node, "jobs", *"abc")
     held = await receipts(node, "jobs", 1)

@@ -332,6 +332,7 @@ class Load:
     async def _consume(self, client: str) -> None:
         profile, rng = self.profile, random.Random(f"{self.seed}/{client}")
         params = {"max": profile.receive_max, "wait_ms": profile.wait_ms, "lease_ms": profile.lease_ms}
+        params["one_per_group"] = False
         while self.consuming:
             queue = rng.choice(self._nonempty or profile.queues)
             if queue in profile.subscribed_queues:

@@ -126,6 +126,13 @@ async def test_receive_prints_bare_bodies_and_escapes_them_in_a_terminal(trimara
     assert (await trimaran("receive", "jobs", "--body"))[1] == "d\\x1b\n"
 
 
+@pytest.mark.parametrize(("flags", "printed"), [((), "a\n"), (("--ack",), "a\nb\n")])
+async def test_receive_takes_several_messages_of_a_fifo_group_only_if_it_acks_them(trimaran, flags, printed):
+    await trimaran("queues", "create", "line", "--set", "fifo=true")
+    await trimaran("send", "line", "--group", "g", "--file", "-", stdin=b"a\nb")
+    assert (await trimaran("receive", "line", "--body", "--max", "9", *flags))[1] == printed
+
+
 async def test_mistyped_setting_gets_a_suggestion(trimaran):
     code, _, error = await trimaran("queues", "set", "jobs", "leas=1m")
     assert (code, "did you mean lease?" in error.lower()) == (1, True)

@@ -113,7 +113,7 @@ async def test_close_releases_prefetched_messages(client: AsyncClient, queue: As
 async def test_prefetch_batches_acks(queue: AsyncQueue[str], node: Gateway) -> None:
     await queue.send_batch(["x"] * 200)
     before, done = len(node.client.asked), 0
-    receiving = queue.receive(prefetch=100)
+    receiving = queue.receive(prefetch=100, lease=30)
     async for message in receiving:
         async with message:
             done += 1
@@ -122,6 +122,28 @@ async def test_prefetch_batches_acks(queue: AsyncQueue[str], node: Gateway) -> N
     await receiving.aclose()
     assert await state(queue) == []
     assert len(node.client.asked) - before <= 2 + 2 * 4
+
+
+async def test_batch_loop_keeps_a_fifo_group_in_order_after_a_failure(client: AsyncClient) -> None:
+    queue = await client.queue("payments", str).create(fifo=True)
+    await queue.send_batch(["charge", "refund"], group="ann")
+    done = list[str]()
+    while batch := await queue.receive_batch(10, wait=0):
+        for message in batch:
+            async with message:
+                if (message.body, message.attempt) == ("charge", 1):
+                    raise ConnectionError
+                done.append(message.body)
+    assert done == ["charge", "refund"]
+    await queue.send_batch(["charge", "refund"], group="ann")
+    assert len(await queue.receive_batch(10, one_per_group=False)) == 2
+
+
+async def test_lease_of_a_receive_follows_a_change_of_the_queue(queue: AsyncQueue[str]) -> None:
+    await queue.send_batch(["a", "b"])
+    for lease in (600, 5):
+        await queue.create(lease=lease)
+        assert (await queue.receive_batch())[0].lease_ms == 1000 * lease
 
 
 async def test_release_counts_no_attempt(client: AsyncClient, queue: AsyncQueue[str]) -> None:

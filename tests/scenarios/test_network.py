@@ -208,5 +208,5 @@ async def test_concurrent_sends_to_a_group_keep_their_order_and_fail_alone(scene
             driver.do("send", queue=queue, body=body, group="g")
         await driver.expect("sent", len(bodies))
         assert sorted(int(each["body"]) for each in driver.seen("sent") if each["outcome"] != "done") == [0, 150, 151]
-        stored = await admin.request("POST", f"/v1/queues/{queue}/receive", {"max": 1000})
+        stored = await admin.request("POST", f"/v1/queues/{queue}/receive", {"max": 1000, "one_per_group": False})
         assert [int(each["body"]) for each in stored["messages"]] == [*range(1, 150), *range(152, 300)]

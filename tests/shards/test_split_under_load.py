@@ -79,7 +79,7 @@ async def send(cluster: ShardedCluster, queue: str, *bodies: str, node: str = "n
 
 
 async def receive(cluster: ShardedCluster, queue: str, count: int = 100, node: str = "n2") -> list[Any]:
-    document = {"max": count, "lease_ms": HOUR_MS}
+    document = {"max": count, "lease_ms": HOUR_MS, "one_per_group": False}
     return (await cluster.ok(node, "POST", f"/v1/queues/{queue}/receive", document))["messages"]
 
 

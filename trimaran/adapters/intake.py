@@ -7,10 +7,11 @@ from contextlib import suppress
 from typing import Any
 
 from trimaran.adapters.queue_rules import warn_about_rules
+from trimaran.client.base_queue import LEASE_S
 from trimaran.client.errors import NotFound, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.prefetcher import Prefetcher
-from trimaran.client.queues import LEASE_S, AsyncQueue
+from trimaran.client.queues import AsyncQueue
 
 WINDOW_S = 0.1
 """The prefetch limit is raised by about the number of tasks that finished in the last `WINDOW_S` seconds."""

@@ -157,7 +157,8 @@ def receive(
         raise UsageError("give either --body or --json")
     if follow and wait:
         raise UsageError("give either --follow or --wait")
-    params: dict[str, Any] = {}
+    # With --ack, the messages are printed in order and acked together, so none can overtake another.
+    params: dict[str, Any] = {"one_per_group": not ack}
     client = connect(retry_timeout_s=RETRY_TIMEOUT_S if follow else 0)
     if lease is not None:
         params["lease_ms"] = lease

@@ -12,8 +12,8 @@ from trimaran.api.input.values import parse_size
 from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import CommandError, UsageError
 from trimaran.cli.terminal.services import Http, export_credentials, read_address
+from trimaran.client.base_queue import LEASE_S
 from trimaran.client.errors import TrimaranError
-from trimaran.client.queues import LEASE_S
 from trimaran.supervision import command
 from trimaran.tasks.worker import CONCURRENCY, GRACE_S
 

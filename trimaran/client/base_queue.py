@@ -12,6 +12,7 @@ from uuid import uuid4
 
 from trimaran.client.base_client import BaseClient
 from trimaran.client.batcher import Batcher
+from trimaran.client.cached_settings import CachedSettings
 from trimaran.client.codec import BodyCodec
 from trimaran.client.errors import APIError, NotFound, TrimaranError
 from trimaran.client.failure_delays import FailureDelays
@@ -20,6 +21,10 @@ from trimaran.client.nodes import Response
 from trimaran.client.tracebacks import shorten
 
 T = TypeVar("T")
+LEASE_S = 30.0
+"""The lease of a consumer whose queue has a `lease_ms` of 0, as SQS allows."""
+LEASE_AGE_S_MAX = 1.0
+"""How long the queue's lease is cached."""
 RECEIPT_BYTES = 40
 ACKS_BYTES_MAX = 100_000
 """Size limit for a batch of acks, slightly below the nodes' limit for requests that carry no messages."""
@@ -61,7 +66,18 @@ class BaseQueue(Generic[T]):
         """
         self.ack_carriers: dict[AckCarrier, None] = {}
         self.failure_delays = FailureDelays(client.nodes, self.path, client.failure_delay_s)
+        self._settings = CachedSettings(client.nodes, self.path, LEASE_AGE_S_MAX)
         self._omits_tracebacks_until_s = 0.0
+
+    async def _with_lease(self, params: dict[str, Any]) -> dict[str, Any]:
+        """Add the queue's lease to the fields of a receive, unless they have one. Extensions need its length too."""
+        if "lease_ms" in params:
+            return params
+        try:
+            settings = await self._settings.read()
+        except NotFound as rejection:
+            raise self._with_remedy(rejection) from None
+        return params | {"lease_ms": settings["lease_ms"] or round(1000 * LEASE_S)}
 
     async def post_nack(self, params: dict[str, Any], traceback: str) -> Response:
         """Internal: send a nack with a traceback. If the nack is refused, send it again without the traceback.

@@ -14,7 +14,7 @@ from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import NotFound
 from trimaran.client.messages import AsyncMessage, AsyncTransaction, BaseMessage
 from trimaran.client.options import Changes, Duration, Options, PushOptions, Settings
-from trimaran.client.queues import LEASE_S, SECRET_OVERLAP_S, AsyncQueue
+from trimaran.client.queues import SECRET_OVERLAP_S, AsyncQueue
 from trimaran.client.receiver import Receiver
 from trimaran.client.schedules import AsyncSchedule, ScheduleOptions
 from trimaran.client.subscription import WAIT_S, receive_params
@@ -180,19 +180,22 @@ class Queue(Generic[T]):
         max_messages: int = 1,
         *,
         wait: Duration = WAIT_S,
-        lease: Duration = LEASE_S,
+        lease: Duration | None = None,
         consumer: str = "",
         where: Mapping[str, Any] | None = None,
+        one_per_group: bool = True,
     ) -> list[Message[T]]:
         """Receive up to `max_messages` messages. Returns an empty list if none arrives within `wait`."""
-        result = LOOP.run(self.core.receive_batch(max_messages, wait=wait, lease=lease, consumer=consumer, where=where))
-        return [Message(message) for message in result]
+        receiving = self.core.receive_batch(
+            max_messages, wait=wait, lease=lease, consumer=consumer, where=where, one_per_group=one_per_group
+        )
+        return [Message(message) for message in LOOP.run(receiving)]
 
     def receive(
         self,
         *,
         prefetch: int = 1,
-        lease: Duration = LEASE_S,
+        lease: Duration | None = None,
         consumer: str = "",
         where: Mapping[str, Any] | None = None,
     ) -> Generator[Message[T], None, None]:

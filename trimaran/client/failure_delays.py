@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import math
-import time
-from typing import Any
 
+from trimaran.client.cached_settings import CachedSettings
 from trimaran.client.errors import APIError
 from trimaran.client.nodes import Nodes
+from trimaran.client.options import Duration, milliseconds
 
 IMMEDIATE_RETRIES = 5
 """If the client has no `failure_delay`, this many failures of a message cause no delay. Later failures do.
@@ -24,6 +24,17 @@ program would stop before the failed message came back.
 """
 SETTINGS_AGE_S_MAX = 10.0
 """How long the queue's settings are cached."""
+DELAY_MS_MAX = 10 * 366 * 24 * 3600 * 1000
+"""The longest delay that the cluster accepts."""
+
+
+def delay_ms_of(delay: Duration) -> int | None:
+    """Convert the delay of a returned message. A negative one is already over. None if the cluster would reject it."""
+    try:
+        delay_ms = max(0, milliseconds(delay))
+    except (TypeError, ValueError, OverflowError):
+        return None
+    return delay_ms if delay_ms <= DELAY_MS_MAX else None
 
 
 class FailureDelays:
@@ -34,11 +45,22 @@ class FailureDelays:
     """
 
     def __init__(self, nodes: Nodes, path: str, first_s: float | None) -> None:
-        self._nodes = nodes
-        self._path = path
         self._first_s = first_s
-        self._settings: dict[str, Any] = {}
-        self._read_s = -math.inf
+        self._settings = CachedSettings(nodes, path, SETTINGS_AGE_S_MAX)
+
+    async def postponed(self, delay: Duration) -> Duration:
+        """Return the delay for a `RetryLater`. In a queue with a rate limit, it is at least a millisecond.
+
+        The cluster refunds a message that is released without a delay. But this handler has run, and may have called
+        the service that the limit protects.
+        """
+        if delay_ms_of(delay) != 0:
+            return delay
+        try:
+            settings = await self._settings.read()
+        except APIError:
+            return delay
+        return 0.001 if settings.get("rate") or settings.get("group_rate") else delay
 
     async def after(self, attempt: int, receive_wait_s: float) -> float | None:
         """Return the delay in seconds after attempt number `attempt` has failed.
@@ -52,15 +74,13 @@ class FailureDelays:
         limit_s = receive_wait_s - POLL_MARGIN_S if is_default else math.inf
         if not first_s or doublings < 0 or limit_s <= 0:
             return None
-        if time.monotonic() - self._read_s > SETTINGS_AGE_S_MAX:
-            try:
-                self._settings = (await self._nodes.request("GET", self._path)).document["settings"]
-            except APIError:
-                # Choose no delay. Without the settings, the client cannot tell whether the queue has a `backoff`, which
-                # a delay in the nack would override.
-                return None
-            self._read_s = time.monotonic()
-        if self._settings.get("backoff") is not None or (is_default and self._settings.get("attempts_max")):
+        try:
+            settings = await self._settings.read()
+        except APIError:
+            # Choose no delay. Without the settings, the client cannot tell whether the queue has a `backoff`, which a
+            # delay in the nack would override.
+            return None
+        if settings.get("backoff") is not None or (is_default and settings.get("attempts_max")):
             return None
         doubled_s = math.ldexp(first_s, min(doublings, 20))
         return min(doubled_s, max(first_s, DELAY_S_MAX), limit_s)

@@ -13,9 +13,10 @@ from typing import Any, Generic, Self, TypeVar, Unpack
 
 from trimaran.client.base_queue import Ack, BaseQueue
 from trimaran.client.errors import APIError, Conflict, DeadLetter, LeaseLost, NotFound, RetryLater, Unavailable
+from trimaran.client.failure_delays import delay_ms_of
 from trimaran.client.leases import RENEWAL_DIVISOR, now_s
 from trimaran.client.nodes import Response
-from trimaran.client.options import Duration, Options, milliseconds
+from trimaran.client.options import Duration, Options
 from trimaran.client.tracebacks import format_traceback
 from trimaran.client.tracing import ProcessSpan, current_trace, is_configured
 
@@ -185,12 +186,13 @@ class AsyncMessage(BaseMessage[T]):
 
         Args:
             reason: Text for the message's history, truncated to 1,000 bytes.
-            delay: How long to wait before redelivery. Defaults to the queue's backoff.
+            delay: How long to wait before redelivery. Defaults to the queue's backoff. A negative delay counts as 0.
 
         Raises:
             LeaseLost: The lease expired, or the message was cancelled.
+            ValueError: `delay` is not a duration of at most ten years. The message has been nacked without it.
         """
-        await self._nack(reason, {} if delay is None else {"delay_ms": milliseconds(delay)})
+        await (self._nack(reason, {}) if delay is None else self._nack_with_delay(reason, delay, {}))
 
     async def note(self, note: str) -> None:
         """Store a progress note of up to 64 KiB with the message, replacing the previous one.
@@ -208,12 +210,13 @@ class AsyncMessage(BaseMessage[T]):
 
         Args:
             reason: Text for the message's history.
-            delay: How long to wait before redelivery.
+            delay: How long to wait before redelivery. A negative delay counts as 0.
 
         Raises:
             LeaseLost: The lease expired, or the message was cancelled.
+            ValueError: `delay` is not a duration of at most ten years. The message has been released without it.
         """
-        await self._nack(reason, {"delay_ms": milliseconds(delay), "failed": False})
+        await self._nack_with_delay(reason, delay, {"delay_ms": 0, "failed": False})
 
     async def dead_letter(self, reason: str = "") -> None:
         """Dead-letter the message now, even if it has attempts left.
@@ -225,6 +228,15 @@ class AsyncMessage(BaseMessage[T]):
             LeaseLost: The lease expired, or the message was cancelled.
         """
         await self._nack(reason, {"give_up": True})
+
+    async def _nack_with_delay(self, reason: str, delay: Duration, fields: dict[str, Any]) -> None:
+        """Return the message even if the delay is invalid, so that it does not wait for its lease to expire."""
+        delay_ms = delay_ms_of(delay)
+        await self._nack(reason, fields if delay_ms is None else fields | {"delay_ms": delay_ms})
+        if delay_ms is None:
+            raise ValueError(
+                f"{self!r} was returned without its delay of {delay!r}: give seconds or a timedelta, at most ten years"
+            )
 
     async def _nack(self, reason: str, fields: dict[str, Any]) -> None:
         self._untrack()
@@ -320,7 +332,10 @@ class AsyncMessage(BaseMessage[T]):
             self.traceback = format_traceback(error)
         match error:
             case RetryLater():
-                await self.release(str(error), delay=error.delay)
+                try:
+                    await self.release(str(error), delay=await self.queue.failure_delays.postponed(error.delay))
+                except ValueError as invalid:
+                    log.error("invalid RetryLater in %s: %s", self.queue.name, invalid)
             case DeadLetter():
                 await self.dead_letter(str(error))
             case _ if is_stopping:

@@ -9,11 +9,11 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
-from trimaran.client.base_queue import BaseQueue
+from trimaran.client.base_queue import LEASE_S, BaseQueue
 from trimaran.client.errors import LeaseLost, TrimaranError
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Duration
-from trimaran.client.queues import LEASE_S, AsyncQueue
+from trimaran.client.queues import AsyncQueue
 from trimaran.client.subscription import Subscription
 from trimaran.client.workers import new_worker_name, return_after_s, worker_params
 

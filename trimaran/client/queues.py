@@ -34,10 +34,6 @@ from trimaran.client.tracing import TRACE_ATTRIBUTES, current_trace, with_curren
 from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S, Request
 
 T = TypeVar("T")
-LEASE_S = 30.0
-"""Default lease. The client keeps extending it, so it only determines how soon a dead consumer's messages are
-redelivered.
-"""
 REDRIVE_POLL_S = 0.1
 SECRET_OVERLAP_S = 86_400.0
 PUSH_TRIAL_S = 15.0
@@ -69,6 +65,7 @@ class AsyncQueue(BaseQueue[T]):
             This queue handle.
         """
         params = encode_settings(settings)
+        self._settings.forget()
         try:
             await self.client.nodes.request("PUT", self.path, params, only_new=True, by_program=True)
         except Conflict as rejection:
@@ -121,23 +118,27 @@ class AsyncQueue(BaseQueue[T]):
         max_messages: int = 1,
         *,
         wait: Duration = WAIT_S,
-        lease: Duration = LEASE_S,
+        lease: Duration | None = None,
         consumer: str = "",
         where: Mapping[str, Any] | None = None,
+        one_per_group: bool = True,
     ) -> list[AsyncMessage[T]]:
         """Receive one batch of messages. The client extends their leases until they are settled.
 
         Args:
             max_messages: The maximum number of messages to return.
             wait: How long to wait for the first message.
-            lease: How soon the messages are redelivered if this process dies.
+            lease: How soon the messages are redelivered if this process dies. Defaults to the queue's `lease`.
             consumer: A name that identifies this consumer to the cluster.
             where: A filter on message attributes. Only matching messages are received.
+            one_per_group: From a FIFO queue, take only the first message of each group, so that none can overtake a
+                failed one. Pass False if you process the whole batch together.
 
         Returns:
             The messages, or an empty list if none arrived within `wait`.
         """
-        params = {"max": max_messages, "wait_ms": milliseconds(wait)} | receive_params(lease, consumer, where)
+        params = await self._with_lease(receive_params(lease, consumer, where))
+        params |= {"max": max_messages, "wait_ms": milliseconds(wait), "one_per_group": one_per_group}
         messages = messages_of(self, await self._receive(params), params["lease_ms"])
         for message in messages:
             message.receive_wait_s = params["wait_ms"] / 1000
@@ -147,7 +148,7 @@ class AsyncQueue(BaseQueue[T]):
         self,
         *,
         prefetch: int = 1,
-        lease: Duration = LEASE_S,
+        lease: Duration | None = None,
         consumer: str = "",
         where: Mapping[str, Any] | None = None,
     ) -> AsyncGenerator[AsyncMessage[T], None]:
@@ -161,7 +162,7 @@ class AsyncQueue(BaseQueue[T]):
             prefetch: How many messages to fetch at a time. Above 1, the next message is also processed while the
                 previous ack is in flight, which is much faster for short work. Unprocessed messages are released
                 when the iterator is closed.
-            lease: How soon the messages are redelivered if this process dies.
+            lease: How soon the messages are redelivered if this process dies. Defaults to the queue's `lease`.
             consumer: A name that identifies this consumer to the cluster.
             where: A filter on message attributes. Only matching messages are received.
         """

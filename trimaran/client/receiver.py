@@ -36,6 +36,7 @@ class Receiver(Generic[T]):
             raise ValueError(f"prefetch must be at least 1, not {prefetch}")
         self._queue = queue
         self._prefetch = prefetch
+        params = params | {"one_per_group": False}  # `_release_successors` keeps each group in order
         self._subscription = Subscription(queue, params, self._on_messages, self._on_stop)
         self._fetched: deque[AsyncMessage[T]] = deque()
         self._acks: set[asyncio.Future[bool | None]] = set()

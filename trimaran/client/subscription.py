@@ -40,9 +40,11 @@ Without this minimum, a consumer with a short `retry_timeout` would fail and res
 """
 
 
-def receive_params(lease: Duration, consumer: str = "", where: Mapping[str, Any] | None = None) -> dict[str, Any]:
+def receive_params(
+    lease: Duration | None, consumer: str = "", where: Mapping[str, Any] | None = None
+) -> dict[str, Any]:
     """Return the fields that a receive and a subscription have in common."""
-    params: dict[str, Any] = {"lease_ms": milliseconds(lease)}
+    params: dict[str, Any] = {} if lease is None else {"lease_ms": milliseconds(lease)}
     return params | ({"consumer": consumer} if consumer else {}) | ({"filter": where} if where is not None else {})
 
 
@@ -69,7 +71,9 @@ class Subscription(Generic[T]):
         on_presence: Callable[[bool], None] = lambda is_present: None,
     ) -> None:
         self._queue = queue
+        self._requested = params
         self._params = params
+        """`_requested`, and the queue's lease as of the latest start if no other was requested."""
         self._deliver = deliver
         self.on_stop = on_stop
         self._on_presence = on_presence
@@ -147,6 +151,7 @@ class Subscription(Generic[T]):
         try:
             if pause_s:
                 await asyncio.sleep(pause_s)
+            self._params = await self._queue._with_lease(self._requested)
             while True:
                 if wait_s or not self._stays_subscribed:
                     await self._wait_for_credit()

@@ -11,12 +11,12 @@ from contextvars import copy_context
 from types import SimpleNamespace
 from typing import Any
 
+from trimaran.client.base_queue import LEASE_S
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import NotFound, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Duration, milliseconds
 from trimaran.client.prefetcher import Prefetcher
-from trimaran.client.queues import LEASE_S
 from trimaran.tasks.app import App
 from trimaran.tasks.deadlocks import watch_queues
 from trimaran.tasks.execution import Execution

@@ -67,8 +67,11 @@ class ConsumerIn(RequestBody):
         bool, describe("Return bodies that are valid JSON as values, in `body_json`. Not available in MessagePack.")
     ] = False
     one_per_group: Annotated[
-        bool, describe("From a fifo queue, take only the first message of each group, for concurrent handling.")
-    ] = False
+        bool,
+        describe(
+            "From a fifo queue, take only the first message of each group, so that none can overtake a failed one."
+        ),
+    ] = True
 
 
 class ReceiveIn(ConsumerIn):

@@ -97,7 +97,7 @@ export class RetryLater extends Error {
 
   constructor(delayMs: number) {
     super("postponed by the consumer", { cause: { trimaran: "RetryLater", delayMs } });
-    this.delayMs = checkInteger("delayMs", Math.ceil(delayMs), 0, 365 * 24 * 3_600_000);
+    this.delayMs = Math.max(0, Math.ceil(delayMs));
   }
 }
 

@@ -18,10 +18,14 @@ const TRACEBACK = { errorsMax: 8, bytesEach: 2000 };
  * always fails would get the same message hundreds of times a second.
  */
 const RETRY_DELAY_MS = 1000;
+/** The longest delay that the cluster accepts: ten years. */
+const DELAY_MS_MAX = 10 * 366 * 24 * 3_600_000;
 
 export class Settler {
   /** Whether the queue itself delays a failed message. */
   hasBackoff = false;
+  /** Whether the queue has a `rate` or a `group_rate`. */
+  hasRate = false;
   #batch: { receipts: string[]; result: Promise<Result<ResultsOut>> } | undefined;
 
   constructor(
@@ -63,14 +67,25 @@ export class Settler {
 
   async nack(receipt: string, error: unknown): Promise<void> {
     const body: NackIn = { receipts: [receipt], reason: reasonOf(error) };
-    if (error instanceof RetryLater) Object.assign(body, { failed: false, delay_ms: error.delayMs });
-    else if (error instanceof DeadLetter) body.give_up = true;
+    if (error instanceof RetryLater) return this.#postpone(body, error.delayMs);
+    if (error instanceof DeadLetter) body.give_up = true;
     else if (!this.hasBackoff) body.delay_ms = RETRY_DELAY_MS;
-    const traceback = error instanceof RetryLater ? "" : tracebackOf(error);
+    const traceback = tracebackOf(error);
     await this.post({ route: "/nack", body: traceback ? { ...body, traceback } : body }).catch((refusal: unknown) => {
       if (!traceback || !(refusal instanceof APIError)) throw refusal;
       return this.post({ route: "/nack", body }); // A proxy may refuse the size or the content of a traceback.
     });
+  }
+
+  /** Return a message without counting an attempt. If the delay is invalid, return it at once, and then reject. */
+  async #postpone(body: NackIn, delayMs: number): Promise<void> {
+    const isValid = delayMs <= DELAY_MS_MAX;
+    // A rate limit refunds a message that returns without a delay. But this handler has run, and may have called the
+    // service that the limit protects.
+    const delay_ms = Math.max(isValid ? delayMs : 0, this.hasRate ? 1 : 0);
+    await this.post({ route: "/nack", body: { ...body, failed: false, delay_ms } });
+    if (!isValid)
+      throw new RangeError(`The message was returned without its delay of ${delayMs} ms. Give at most ten years.`);
   }
 
   /** Return messages to the queue without counting an attempt. */

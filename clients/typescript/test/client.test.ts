@@ -130,6 +130,19 @@ test("sendWithAck sends only with the ack", async (context) => {
   void ((message: Message) => message.sendWithAck(mails, 7));
 });
 
+test("a postponement with a negative or invalid delay returns at once, and does not count", async (context) => {
+  const { queue } = await open(context, { attempts_max: 1 });
+  const delays = [-500, NaN, Infinity, 1.8e12];
+  const reported: unknown[] = [];
+  const handle = ({ attempt }: Message) => {
+    if (delays.length) throw new RetryLater(delays.shift() ?? 0);
+    return attempt;
+  };
+  queue.consume(handle, { onError: (error) => reported.push(error instanceof RangeError) });
+  assert.equal(await queue.request("order"), 1);
+  assert.deepEqual(reported, [true, true, true]);
+});
+
 test("a failure counts and waits, a postponement does not count, and a dead letter is final", async (context) => {
   const { queue } = await open(context, { attempts_max: 9 });
   const errors = [new RetryLater(0.5), Object.create(null), new DeadLetter("no such customer")];

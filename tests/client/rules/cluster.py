@@ -49,6 +49,7 @@ def results(*statuses: str, after_s: float = 0) -> Reply:
     return Reply(body={"results": [{"status": status} for status in statuses]}, after_s=after_s)
 
 
+SETTINGS = {"settings": {"lease_ms": 30_000}}
 OK = Reply()
 LOST = Reply(pieces=(b"",))
 """The request takes effect, and the connection closes without a response."""
@@ -238,6 +239,8 @@ class Cluster:
                 return {"messages": [{"queues": [{"queue": "q"}]}]}
             case "ack" | "nack" | "extend":
                 return results(*[f"{call.kind}ed"] * len(call.body["receipts"])).body
+            case "p" | "q":
+                return SETTINGS
             case "temporary-keys":
                 return {"id": f"k{next(self._key_ids)}", "secret": "secret", "lifetime_ms": self.key_lifetime_ms}
             case "subscribe":

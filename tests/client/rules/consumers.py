@@ -46,7 +46,7 @@ class Consumer:
         cluster.advance()
 
     async def _run(self, finish: Callable[[AsyncMessage], object], options: dict[str, Any]) -> None:
-        async with aclosing(self.client.queue("q").receive(**options)) as messages:
+        async with aclosing(self.client.queue("q").receive(**{"lease": 30} | options)) as messages:
             async for message in messages:
                 async with message:
                     self.started[message.id] = self._cluster.now_s

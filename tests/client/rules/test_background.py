@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.client.rules.clock import SteppedLoop
-from tests.client.rules.cluster import Cluster
+from tests.client.rules.cluster import SETTINGS, Cluster
 from trimaran.client import background
 from trimaran.client.transport import forks
 
@@ -59,7 +59,7 @@ def test_interrupted_blocking_receive_collects_its_poll(cluster: Cluster) -> Non
         cluster.blocking_client().queue("q").receive_batch()
     cluster.loop.run_forever()  # until the task has ended
     cluster.advance()
-    assert cluster.route() == "a@0 a@1"
+    assert cluster.route("receive") == "a@0 a@1"
 
 
 def test_blocking_call_without_a_thread_works_inside_another_event_loop(cluster: Cluster) -> None:
@@ -83,7 +83,7 @@ def test_async_client_refuses_a_second_running_loop(cluster: Cluster) -> None:
 
     outer = SteppedLoop()
     outer.run_until_complete(call())
-    assert client.queue("q").info() == {}
+    assert client.queue("q").info() == SETTINGS
     outer.close()
 
 

@@ -1,11 +1,13 @@
 """Rule 11: a message that always fails does not come back at once for ever."""
 
 from datetime import timedelta
+from math import inf, nan
 
 import pytest
 
 from tests.client.rules.cluster import Cluster, Reply, problem
-from trimaran import Client
+from tests.client.rules.consumers import hold, process
+from trimaran import Client, RetryLater
 
 DEFAULTS = {"backoff": None, "attempts_max": 0}
 ATTEMPTS = [1, 2, 5, 6, 7, 14, 2**32]
@@ -17,7 +19,7 @@ def fail(cluster: Cluster, client: Client, attempts: list[int], **receive: float
     queue = client.queue("q")
     for attempt in attempts:
         cluster.put(attempt=attempt)
-        with queue.receive_batch(**receive)[0]:
+        with queue.receive_batch(lease=30, **receive)[0]:
             raise ConnectionError
     return cluster.values("nack", "delay_ms")
 
@@ -69,6 +71,35 @@ def test_new_backoff_takes_over_within_ten_seconds(cluster: Cluster) -> None:
 def test_message_is_nacked_although_the_settings_cannot_be_read(cluster: Cluster) -> None:
     cluster.always["q"] = problem(403)
     assert fail(cluster, cluster.blocking_client(), [6]) == [None]
+
+
+@pytest.mark.parametrize(
+    ("delay", "delay_ms", "is_reported"),
+    [(2, 2000, False), (-0.5, 0, False), (timedelta(days=-1), 0, False)]
+    + [(invalid, 0, True) for invalid in (nan, inf, 1.8e9, "30", None)],
+)
+def test_retry_later_with_any_delay_returns_the_message_without_an_attempt(
+    cluster: Cluster, caplog, delay, delay_ms, is_reported
+) -> None:
+    cluster.run(process(hold(cluster)[0], RetryLater(delay)))
+    assert (cluster.values("nack", "failed"), cluster.values("nack", "delay_ms")) == ([False], [delay_ms])
+    assert (repr(delay) in caplog.text) == is_reported
+
+
+@pytest.mark.parametrize(("method", "invalid_ms"), [("release", 0), ("nack", None)])
+def test_invalid_delay_raises_after_the_message_has_been_returned(cluster: Cluster, method, invalid_ms) -> None:
+    first, second = hold(cluster, 2)
+    cluster.run(getattr(first, method)(delay=-1))
+    with pytest.raises(ValueError, match="nan"):
+        cluster.run(getattr(second, method)(delay=nan))
+    assert cluster.values("nack", "delay_ms") == [0, invalid_ms]
+
+
+@pytest.mark.parametrize("limit", ["rate", "group_rate"])
+def test_retry_later_is_not_refunded_to_a_rate_limit(cluster: Cluster, limit) -> None:
+    cluster.always["q"] = Reply(body={"settings": {limit: {"messages": 1}}})
+    cluster.run(process(hold(cluster)[0], RetryLater()))
+    assert cluster.values("nack", "delay_ms") == [1]
 
 
 def test_negative_delay_is_refused() -> None:

@@ -21,7 +21,7 @@ def warmed_up(cluster: Cluster, prefetch: int = 1) -> Consumer:
 )
 def test_prefetch_limits_a_poll(cluster: Cluster, prefetch: int, fields: dict) -> None:
     Consumer(cluster, prefetch=prefetch)
-    assert cluster.bodies("receive")[0] == {"lease_ms": 30_000, "wait_ms": 0} | fields
+    assert cluster.bodies("receive")[0] == {"lease_ms": 30_000, "wait_ms": 0, "one_per_group": False} | fields
 
 
 def test_prefetch_must_be_positive(cluster: Cluster) -> None:

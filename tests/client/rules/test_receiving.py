@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.client.rules.cluster import NOT_DONE, UNREACHABLE, Cluster, problem
+from tests.client.rules.cluster import NOT_DONE, UNREACHABLE, Cluster, Reply, problem
 from tests.client.rules.consumers import Consumer
 from trimaran.client.errors import APIError, Unencodable
 
@@ -12,9 +12,20 @@ def test_polls_wait_except_for_the_first(cluster: Cluster) -> None:
     cluster.advance(40)
     assert cluster.route() == "a@0 a@0 a@20 a@40"
     assert cluster.bodies("receive") == [
-        {"lease_ms": 9000, "consumer": "me", "filter": {}, "max": 1, "wait_ms": wait_ms}
+        {"lease_ms": 9000, "consumer": "me", "filter": {}, "one_per_group": False, "max": 1, "wait_ms": wait_ms}
         for wait_ms in (0, 20_000, 20_000, 20_000)
     ]
+
+
+@pytest.mark.parametrize(("of_queue", "given", "used_ms"), [(6000, None, 6000), (6000, 9, 9000), (0, None, 30_000)])
+def test_lease_is_that_of_the_queue_unless_one_is_given(cluster: Cluster, stream: bool, of_queue, given, used_ms):
+    cluster.always["q"] = Reply(body={"settings": {"lease_ms": of_queue}})
+    cluster.put(2)
+    held = cluster.run(cluster.client().queue("q").receive_batch(lease=given))
+    Consumer(cluster, cluster.client(stream=stream), work_s=60, lease=given)
+    cluster.advance(11)
+    assert set(cluster.receipts("extend")) == {held[0].receipt, "r2"}
+    assert {call.body["lease_ms"] for call in cluster.calls("receive", "subscribe", "extend")} == {used_ms}
 
 
 def test_consumer_outlasts_an_outage_and_reports_it(

@@ -36,7 +36,7 @@ CASES = [
     (
         lambda h: h.q.receive_batch(2, wait=1, lease=3, consumer="c", where=F),
         f"POST {Q}/receive",
-        {"max": 2, "wait_ms": 1000, "lease_ms": 3000, "consumer": "c", "filter": F},
+        {"max": 2, "wait_ms": 1000, "lease_ms": 3000, "consumer": "c", "filter": F, "one_per_group": True},
         [],
     ),
     (lambda h: h.q.peek(), f"GET {Q}/messages?after=0&limit=100", None, []),

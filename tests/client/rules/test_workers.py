@@ -139,7 +139,7 @@ def test_worker_settles_a_message_once_and_logs_a_failure(
     cluster.put(2)
     assert cluster.run(worker.get(queue)).id == 1
     assert cluster.bodies("receive") == [
-        {"max": 1, "wait_ms": 0, "consumer": "w", "lease_ms": ms} for ms in (5000, 9000)
+        {"max": 1, "wait_ms": 0, "consumer": "w", "lease_ms": ms, "one_per_group": True} for ms in (5000, 9000)
     ]
     cluster.script("ack", reply)
     worker.ack("r1")

@@ -101,7 +101,7 @@ async def resume(api, leased):
     assert await api.settle("nack", "held", leased["nack me"], delay_ms=0) == ["nacked"]
     assert [(each["body"], each["attempt"]) for each in await api.receive("held")] == [("nack me", 2)]
 
-    assert bodies(await api.receive("groups.fifo")) == ["y1", "y2"]
+    assert bodies(await api.receive("groups.fifo", one_per_group=False)) == ["y1", "y2"]
     assert await api.settle("ack", "groups.fifo", leased["x1"]) == ["acked"]
     assert bodies(await api.receive("groups.fifo")) == ["x2"]
     assert bodies(await api.receive("priorities")) == ["p8", "p4", "p1"]
