@@ -5,10 +5,10 @@ import functools
 import inspect
 import math
 import uuid
-from collections import OrderedDict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from pathlib import Path
 from typing import Any, Generic, NamedTuple, TypedDict, TypeVar
@@ -21,13 +21,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from trimaran.tasks import App, TaskFailed
-from trimaran.tasks.signature import Signature, read_body
+from trimaran.tasks.signature import Signature, UnknownCall, read_body
 from trimaran.testing import InMemoryCluster
 
 pytestmark = pytest.mark.slow
 
 T = TypeVar("T")
 NOON, ID = datetime(2030, 1, 1, 12, tzinfo=UTC), uuid.UUID(int=7)
+BERLIN = datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
 
 
 @dataclass
@@ -107,6 +108,20 @@ class Renamed(pydantic.BaseModel):
     value_: str = pydantic.Field("", alias="value")
 
 
+class Meeting(pydantic.BaseModel, frozen=True):
+    starts: list[datetime]
+
+
+class Summer(tzinfo):
+    def utcoffset(self, moment):
+        return moment and timedelta(hours=2)
+
+
+def with_attribute(record):
+    record.note = "not a field"
+    return record
+
+
 class Loose(pydantic.BaseModel):
     data: dict[str, Any]
 
@@ -184,6 +199,17 @@ INTACT = [
     (set[float | None], {math.nan}),
     (frozenset[Sms], frozenset({LongSms("1", 2)})),
     (set[tuple[Any, ...]], {(ID,)}),
+    (datetime, BERLIN),
+    (datetime, BERLIN.replace(tzinfo=None)),
+    (time, BERLIN.timetz()),
+    (Any, {BERLIN: (BERLIN.astimezone(ZoneInfo("Europe/Paris")), {BERLIN}, NOON)}),
+    (set[datetime], {BERLIN}),
+    (Box[datetime], Box(BERLIN)),
+    (Ping, Ping(BERLIN)),
+    (Meeting, Meeting(starts=[BERLIN])),
+    (Any, Counter("aab")),
+    (Counter[int], Counter([1, 1])),
+    (Any, [OrderedDict(a=b"a"), defaultdict(list, a=[BERLIN])]),
 ]
 
 
@@ -201,13 +227,16 @@ def test_value_arrives_intact(hint, value, send):
         (set[int], [1, 1], {1}),
         (set[str], {ID}, {str(ID)}),
         (set[Sms], [{"number": "1"}], {Sms("1")}),
-        (Any, [type("Markup", (str,), {})("a"), type("Float64", (float,), {})(1.5)], ["a", 1.5]),
+        (tuple[str, float], (type("Markup", (str,), {})("a"), type("Float64", (float,), {})(1.5)), ("a", 1.5)),
         (list[str] | None, [ID], [str(ID)]),
         (Mail, {"to": "ann"}, Mail("ann")),
-        (Note, {"text": "x", "ignored": 1}, Note(text="x")),
+        (Note, {"text": "x"}, Note(text="x")),
+        (Renamed, {"value": "a"}, Renamed(value="a")),
+        (Ping, {"sentAt": NOON}, Ping(NOON)),
+        (Box[datetime], {"item": BERLIN}, Box(BERLIN)),
         (dict, Mail("ann"), {"to": "ann"}),
         (date, "2030-01-01", date(2030, 1, 1)),
-        (Any, OrderedDict(size=Size.LARGE), {"size": "l"}),
+        (dict[str, str], OrderedDict(size=Size.LARGE), {"size": "l"}),
         (datetime, datetime(2030, 1, 1, 12, tzinfo=ZoneInfo("UTC")), NOON),
     ],
 )
@@ -241,8 +270,19 @@ def cyclic():
         (Mail, dataclass(type("Elsewhere", (Mail,), {"__module__": "json"}))("ann"), "class Elsewhere"),
         (Any, {1: "a", "1": "b"}, "two keys"),
         (Any, cyclic(), "contains itself"),
+        (Mail, {"to": "ann", "ot": "bob"}, "lose its key 'ot'"),
+        (list[Note], [{"text": "x", "ignored": 1}], "lose its key 'ignored'"),
+        (Renamed, {"value_": "a"}, "lose its key 'value_'"),
+        (Box[Any], {"item": b"a"}, r"bytes at \['item'\] would arrive as str"),
+        (Mail, with_attribute(Mail("ann")), "lose its attribute note"),
+        (Any, [type("Markup", (str,), {})("a")], "Markup at .* would arrive as str"),
+        (Any, {"size": Size.LARGE}, "Size at .* would arrive as str"),
+        (Any, {Size.LARGE: 1}, "Size at .* would arrive as str"),
+        (Any, Point(1, date(2030, 1, 1)), "Point would arrive as tuple"),
+        (Any, defaultdict(lambda: 1), "defaultdict would arrive as dict"),
+        (datetime, NOON.replace(tzinfo=Summer()), "lose its time zone"),
     ],
-    ids=range(11),
+    ids=range(22),
 )
 def test_value_that_would_change_raises(hint, value, message):
     with pytest.raises(TypeError, match=f"argument value of task echo: .*{message}") as raised:
@@ -255,7 +295,8 @@ VALUES = st.recursive(
     SCALARS
     | st.floats()
     | st.decimals()
-    | st.datetimes().map(lambda each: each.replace(fold=0))
+    | st.datetimes()
+    | st.datetimes(datetime(1980, 1, 1), timezones=st.sampled_from([BERLIN.tzinfo, ZoneInfo("America/Nuuk")]))
     | st.timedeltas()
     | st.frozensets(st.binary(), max_size=1),
     lambda inner: st.lists(inner) | st.tuples(inner, inner) | st.dictionaries(st.text("ab") | st.integers(), inner),
@@ -287,6 +328,16 @@ def test_unknown_shape_in_a_message_is_an_invalid_argument(shape):
     body = read_body(f'{{"task":"echo","arguments":{{"value":{{"to":"x"}}}},"shapes":{{"value":{shape}}}}}')
     with pytest.raises(ValueError, match="invalid argument value"):
         signature_for(Mail).read(body)
+
+
+def test_call_with_a_time_zone_is_postponed_by_a_worker_that_cannot_read_it():
+    """A worker of any release postpones a call whose first argument is not a parameter of the task."""
+    signature = signature_for(datetime)
+    assert list(read_body(signature.body({"value": NOON})).arguments) == ["value"]
+    body = signature.body({"value": BERLIN})
+    assert next(iter(read_body(body).arguments)) != "value"
+    with pytest.raises(UnknownCall):
+        signature.read(read_body(body.replace('"zone"', '"of a later release"')))
 
 
 def wrapped_by(call):

@@ -20,6 +20,7 @@ from trimaran.adapters.kombu_envelopes import (
 from trimaran.adapters.kombu_replies import resend_later
 from trimaran.adapters.kombu_topology import LITERAL_KEY, NO_KEY, Topology, has_wildcards, is_celery_event_exchange
 from trimaran.client.background import LOOP
+from trimaran.client.codec import Unlabelled
 from trimaran.client.names import sanitize_name
 from trimaran.client.options import Options, encode_options
 
@@ -86,14 +87,14 @@ class ProducingChannel(Topology):
         if "priority" in options and not has_own_priority:
             if time.monotonic() - self._priority_refused_s.get(queue, float("-inf")) > PRIORITY_RETRY_INTERVAL_S:
                 try:
-                    self._queue(queue).send(body, **options)
+                    self._queue(queue).send(Unlabelled(body), **options)
                     return
                 except APIError as rejection:
                     if rejection.error_type != "priority-not-allowed":
                         raise
                 self._priority_refused_s[queue] = time.monotonic()
             del options["priority"]
-        self._queue(queue).send(body, **options)
+        self._queue(queue).send(Unlabelled(body), **options)
 
     def _publish(self, body: str, exchange: str, routing_key: str, options: Options, is_transient: bool) -> None:
         """Publish a message to an exchange.
@@ -121,7 +122,7 @@ class ProducingChannel(Topology):
                 self.connection.publisher.publish(self._topic(exchange), message)
             else:
                 topic = self._client.topic(sanitize_name(self._prefix + exchange), str)
-                topic.publish(part, routing_key=routing_key, **options)
+                topic.publish(Unlabelled(part), routing_key=routing_key, **options)
 
     def encode_body(self, body: str | bytes, encoding: str | None = None) -> tuple[str, str | None]:
         """Leave text unencoded so that it is readable in the queue, and encode bytes as base64."""

@@ -3,6 +3,7 @@
 from base64 import b64decode, b64encode
 from typing import Any
 
+from trimaran.client.codec import Unlabelled
 from trimaran.client.messages import NOTE_BYTES_MAX, BaseMessage
 
 BASE64 = "base64:"
@@ -16,7 +17,7 @@ class ResultNotStored(ValueError):
 def to_body(data: bytes) -> str | bytes:
     """Return text if the data is UTF-8, so that it is readable in the queue, and otherwise the bytes."""
     try:
-        return data.decode()
+        return Unlabelled(data.decode())
     except UnicodeDecodeError:
         return data
 

@@ -4,30 +4,38 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Generic, TypeVar, is_typeddict
 
 import msgspec
 
 from trimaran.client.options import Options, encode_options
+from trimaran.client.values.attributes import BUILT_INS
+from trimaran.client.values.changes import Change, declared_type, find_change, find_loss, is_identical
 
 T = TypeVar("T")
 CONTENT_TYPE = "content-type"
-"""The message attribute that marks a body as JSON when the queue handle has no body type."""
+"""The message attribute that holds the body's media type."""
 JSON = "application/json"
-"""The value of that attribute."""
+TEXT = "text/plain"
+_JSON_TYPE = re.compile(r"\s*application/([^\s;]+\+)?json\s*(;|$)", re.IGNORECASE)
+_OBJECT_OR_ARRAY = re.compile(r"\s*[{\[]")
+_read_plain = msgspec.json.Decoder().decode
 _MASK = "*" * 10
 """pydantic writes this in place of a secret."""
 _SURROGATE = re.compile(r"\\ud[89a-f]", re.IGNORECASE)
-_BUILT_INS: list[tuple[type, Callable[[Any], Any]]] = [(str, str.__str__), (int, int.__int__), (float, float.__float__)]
-"""The functions that copy an instance of a subclass to its built-in type, whichever methods the subclass overrides."""
+
+
+class Unlabelled(str):
+    """A body in the format of a library, such as a task's call, which is sent without a media type."""
 
 
 class BodyCodec(Generic[T]):
     """Encodes and decodes bodies of one type. `str` and `bytes` are sent unchanged, and all other types as JSON.
 
-    Supported types include dataclasses, msgspec structs, pydantic models, lists and numbers. Without a body type, other
-    values than text and bytes are marked as JSON, so that the receiver decodes them to plain JSON values.
+    Supported types include dataclasses, msgspec structs, pydantic models, lists and numbers. The attribute
+    `content-type` labels JSON, and text that a receiver could mistake for JSON. Without a body type, a body that is
+    labelled as JSON is decoded to plain JSON values.
     """
 
     def __init__(self, body_type: type[T] | None) -> None:
@@ -38,7 +46,7 @@ class BodyCodec(Generic[T]):
             self._classes = (body_type, int) if body_type is float else (body_type,)
 
     def message(self, body: T, options: Options) -> dict[str, Any]:
-        """Return a message in the format of the HTTP API. Raises `TypeError` if the body or an option is invalid."""
+        """Return a message in the format of the HTTP API. Raises `TypeError` if it would not arrive intact."""
         if options and (unknown := options.keys() - Options.__annotations__.keys()):
             raise TypeError(f"a message cannot have the option {min(unknown)!r}")
         if not isinstance(body, self._classes):
@@ -46,11 +54,19 @@ class BodyCodec(Generic[T]):
                 f"this queue's body type is {self._classes[0].__name__}, not {type(body).__name__}: {body!r:.100}"
             )
         message = encode_options(options)
-        if isinstance(body, str | bytes) and self._body_type in (str, bytes, None):
+        if not isinstance(body, str | bytes) or self._body_type not in (str, bytes, None):
+            attributes = {CONTENT_TYPE: JSON, **message.get("attributes", {})}
+            if self._body_type is None and not is_json_type(attributes[CONTENT_TYPE]):
+                raise TypeError(
+                    f"the {type(body).__name__} would arrive as text, because the attribute {CONTENT_TYPE} is "
+                    f"{attributes[CONTENT_TYPE]!r}: remove or rename that attribute"
+                )
+            return message | {"body": to_json(body, self._body_type), "attributes": attributes}
+        if isinstance(body, bytes):
             return message | {"body": body}
-        if self._body_type is None:
-            message["attributes"] = {CONTENT_TYPE: JSON, **message.get("attributes", {})}
-        return message | {"body": to_json(body)}
+        if _OBJECT_OR_ARRAY.match(body) and not isinstance(body, Unlabelled):
+            message["attributes"] = {CONTENT_TYPE: TEXT, **message.get("attributes", {})}
+        return message | {"body": str.__str__(body)}
 
     def decode(self, body: str | bytes, attributes: Mapping[str, Any]) -> T:
         """Decode a received body. Raises `ValueError` if it does not match the body type."""
@@ -65,7 +81,9 @@ class BodyCodec(Generic[T]):
     def _decode(self, body: str | bytes, attributes: Mapping[str, Any]) -> Any:
         body_type: Any = self._body_type
         if body_type is None:
-            return from_json(body, Any) if attributes.get(CONTENT_TYPE) == JSON else body
+            return from_json(body, Any) if is_json_type(attributes.get(CONTENT_TYPE)) else body
+        if body_type is bytes and isinstance(body, str):  # `trimaran send` stores bytes as text if they are UTF-8.
+            return body.encode()
         if body_type is str or body_type is bytes:
             if type(body) is not body_type:
                 raise ValueError(f"the body is {type(body).__name__}, not {body_type.__name__}")
@@ -73,8 +91,46 @@ class BodyCodec(Generic[T]):
         return from_json(body, body_type)
 
 
-def to_json(value: Any) -> str:
-    """Encode a value as JSON. Raises `TypeError` if it is not serializable."""
+def is_json_type(media_type: object) -> bool:
+    """Whether a media type is `application/json` or ends in `+json`. Case and parameters do not matter."""
+    return media_type == JSON or (isinstance(media_type, str) and _JSON_TYPE.match(media_type) is not None)
+
+
+def to_json(value: Any, value_type: Any = None) -> str:
+    """Encode a value as JSON. Raises `TypeError` if a reader that decodes it as `value_type` would get another value.
+
+    Without a type, the value may consist of JSON values, tuples, sets, and records such as dataclasses.
+    """
+    try:
+        text = write_json(value)
+        change = _find_loss(value, text) if value_type is None else _find_change(value, text, value_type)
+    except RecursionError:
+        raise TypeError("the value contains itself, or is nested too deeply") from None
+    except ValueError as error:
+        raise TypeError(
+            str(find_loss(value, is_in_record=True) or f"the value cannot be read back: {error}")
+        ) from error
+    if change is not None:
+        raise TypeError(str(change))
+    return text
+
+
+def _find_loss(value: Any, text: str) -> Change | None:
+    return None if _read_plain(text) == value else find_loss(value)
+
+
+def _find_change(value: Any, text: str, value_type: Any) -> Change | None:
+    try:
+        received = from_json(text, value_type)
+    except (TypeError, NameError):  # msgspec cannot decode this type, so the readers use another one.
+        return _find_loss(value, text)
+    if is_identical(value, received):
+        return None
+    return find_change(value, received, declared_type(value_type), check_untyped=find_loss)
+
+
+def write_json(value: Any) -> str:
+    """Encode a value as JSON, without the check of `to_json`. Raises `TypeError` if it is not serializable."""
     return msgspec.json.encode(value, enc_hook=encode_model).decode()
 
 
@@ -100,7 +156,7 @@ def encode_model(body: Any) -> Any:
         if b"***" in text:
             _reject_masked(body.model_dump(by_alias=True), dumped, "")
         return msgspec.Raw(text)
-    for kind, convert in _BUILT_INS:
+    for kind, convert in BUILT_INS:
         if isinstance(body, kind):
             return convert(body)
     raise TypeError(f"{type(body).__name__} is not JSON serializable: use a dataclass, a struct or a JSON value")

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any, Literal, TypedDict
 
+from trimaran.client.values.attributes import encode_attributes
+
 Duration = float | timedelta
 """A number of seconds, or a `timedelta`."""
 Attributes = Mapping[str, str | int | float | bool | bytes]
@@ -134,6 +136,8 @@ def encode_options(options: Changes) -> dict[str, Any]:
     for name, value in options.items():
         if name in ("delay", "ttl"):
             encoded[f"{name}_ms"] = milliseconds(value)  # type: ignore[arg-type]
+        elif name == "attributes":
+            encoded[name] = encode_attributes(value)
         elif isinstance(value, datetime):
             encoded[name] = (value if value.tzinfo else value.astimezone()).isoformat()
         else:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
 from trimaran.client.base_client import BaseClient
 from trimaran.client.client import AsyncClient
+from trimaran.client.codec import Unlabelled
 from trimaran.client.errors import NotFound, Unavailable
 from trimaran.client.options import Options, encode_options
 from trimaran.client.queues import AsyncQueue
@@ -61,7 +62,7 @@ async def send_call(
     queue = client.queue(options.get("queue", task.queue), str)
 
     async def send() -> int:
-        body = task.signature.body(call.arguments)
+        body = Unlabelled(task.signature.body(call.arguments))
         idempotency_key = options.get("idempotency_key")
         message_options = _message_options(app, options, call)
         try:

@@ -13,9 +13,9 @@ from typing import Any, get_type_hints
 import msgspec
 
 from trimaran.client.messages import NOTE_BYTES_MAX
-from trimaran.tasks.values.codec import ValueCodec
-from trimaran.tasks.values.records import classes_in
-from trimaran.tasks.values.shapes import Shape
+from trimaran.client.values.records import classes_in
+from trimaran.tasks.values.codec import ValueCodec, has_details
+from trimaran.tasks.values.shapes import Shape, UnknownShape
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format
@@ -29,6 +29,10 @@ TYPED = "typed result: "
 """Prefix of a note that holds a result together with the shape of its types. No JSON text begins like it."""
 NO_RESULT = "no result: "
 """Prefix of a note that says why the result could not be stored. No JSON text begins like it either."""
+DETAILS_MARK = "$details"
+"""The first argument of a call whose shapes have details. A worker of release 0.6 cannot read them, and postpones the
+job because the task has no such parameter.
+"""
 
 
 class CallBody(msgspec.Struct, omit_defaults=True):
@@ -137,6 +141,8 @@ class Signature:
             texts[name] = msgspec.Raw(text.encode())
             if shape is not None:
                 body.shapes[name] = shape
+        if body.shapes and any(map(has_details, body.shapes.values())):
+            body.arguments = {DETAILS_MARK: msgspec.Raw(b"true")} | texts
         return body
 
     def body(self, arguments: Mapping[str, Any]) -> str:
@@ -150,10 +156,12 @@ class Signature:
             decoded.keywords = tuple(body.keywords)
             decoded.is_bound = body.is_bound
         for name, text in (body.arguments or {}).items():
+            if name == DETAILS_MARK:
+                continue
             try:
                 decoded[name] = self._codec(name, body.is_bound).decode(text, body.shapes.get(name))
             except ValueError as error:
-                kind = UnknownCall if isinstance(error, UnknownCall) else ValueError
+                kind = UnknownCall if isinstance(error, UnknownCall | UnknownShape) else ValueError
                 raise kind(f"invalid argument {name} for task {self.name}: {error}") from error
         return decoded
 

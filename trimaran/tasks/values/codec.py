@@ -9,14 +9,14 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
-from trimaran.client.codec import encode_model, from_json, to_json
+from trimaran.client.codec import encode_model, from_json, write_json
 from trimaran.client.errors import TaskFailed
-from trimaran.tasks.values.changes import declared_type, find_change, is_identical
-from trimaran.tasks.values.records import classes_in, is_model
+from trimaran.client.values.changes import EXACT, declared_type, find_change, is_identical
+from trimaran.client.values.records import is_model
+from trimaran.tasks.values.details import details_of, with_details
 from trimaran.tasks.values.shapes import PLAIN, Shape, describe, restore
 
-_EXACT = frozenset({str, int, bool, type(None)})
-"""The types whose values JSON always preserves."""
+_DETAILS = "details"
 _read_plain = msgspec.json.Decoder().decode
 
 
@@ -54,12 +54,12 @@ class ValueCodec:
         self._hint = Any if hint is object else hint
         self._classes = classes
         self._is_strict = is_strict
-        self._exact = _EXACT if self._hint is Any else {kind for kind in _EXACT if kind is hint}
+        self._exact = EXACT if self._hint is Any else {kind for kind in EXACT if kind is hint}
 
     def encode(self, value: Any) -> tuple[str, Shape | None]:
         """Return the JSON text, and the shape if one is needed. Raises `TypeError` if the value would change."""
         if type(value) in self._exact:
-            return to_json(value), None
+            return write_json(value), None
         try:
             return self._encode_checked(value)
         except RecursionError:
@@ -68,7 +68,9 @@ class ValueCodec:
     def decode(self, text: str | msgspec.Raw, shape: Shape | None) -> Any:
         """Decode a value. Raises `ValueError` if it does not match the hint or the shape."""
         try:
-            return self._by_hint(text) if shape is None else restore(_read_plain(text), shape, self._classes())
+            _, details, inner = shape if has_details(shape) else (None, None, shape)
+            value = self._by_hint(text) if inner is None else restore(_read_plain(text), inner, self._classes())
+            return with_details(value, details)
         except (_UnsupportedHint, TypeError, AttributeError, LookupError) as error:
             raise ValueError(str(error)) from error
 
@@ -80,9 +82,14 @@ class ValueCodec:
         mismatch = None
         try:
             received = self._by_hint(text)
-            is_intact = received == value if self._trusts_equality else is_identical(value, received)
-            if is_intact or not find_change(value, received, self._declared):
+            if is_identical(value, received) or not (change := find_change(value, received, self._declared)):
                 return text, None
+            if details := details_of(value):
+                change = find_change(value, with_details(received, details), self._declared)
+                if change is None:
+                    return text, [_DETAILS, details, None]
+            if change.is_in_conversion:  # With a shape, the task would get the dictionary instead of its class.
+                raise TypeError(str(change))
         except _UnsupportedHint:
             pass
         except ValueError as error:
@@ -93,19 +100,15 @@ class ValueCodec:
         plain, shape = describe(value, self._classes())
         if mismatch is not None and shape == PLAIN and self._is_strict:
             raise TypeError(f"it does not match the type hint: {mismatch}")
-        text = to_json(plain)
+        if details := details_of(value):
+            shape = [_DETAILS, details, shape]
+        text = write_json(plain)
         try:
             change = find_change(value, self.decode(text, shape), None)
         except ValueError as error:
             raise TypeError(f"it cannot be decoded again: {error}") from error
         if change is not None:
-            sent = type(change.sent).__name__
-            received = type(change.received).__name__
-            how = "changed" if sent == received else f"as {received}"
-            raise TypeError(
-                f"the {sent}{change.path and ' at '}{change.path} would arrive {how}: "
-                "give that field an exact type hint, or convert it to a JSON value"
-            )
+            raise TypeError(str(change))
         return text, shape
 
     @cached_property
@@ -121,10 +124,10 @@ class ValueCodec:
     def _declared(self) -> types.Type:
         return declared_type(self._hint)
 
-    @cached_property
-    def _trusts_equality(self) -> bool:
-        """Whether `==` compares everything. A class's own `__eq__` may ignore fields."""
-        return not classes_in([self._hint])
+
+def has_details(shape: Shape | None) -> bool:
+    """Whether a shape has details, which a worker of release 0.6 cannot read."""
+    return isinstance(shape, list) and shape[:1] == [_DETAILS]
 
 
 def _encode_custom(value: Any) -> Any:

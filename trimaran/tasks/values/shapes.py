@@ -10,6 +10,7 @@ one of these JSON values:
     ["dict", KEY SHAPES, SHAPES]
     ["dataclass", NAME, SHAPES]
     ["class", NAME]                     a model, struct, enum or named tuple, which decodes its own fields
+    ["details", DETAILS, SHAPE]         a whole value with `details.py` applied. If SHAPE is null, the hint decodes it
 
 SHAPES has one shape for each item, or a single one for all items. A NAME is looked up only among the classes that the
 task's type hints mention and their subclasses, so a message cannot make a worker import or call anything else.
@@ -28,9 +29,9 @@ from uuid import UUID
 
 import msgspec
 
-from trimaran.client.codec import from_json, to_json
+from trimaran.client.codec import from_json, write_json
 from trimaran.client.errors import TaskFailed
-from trimaran.tasks.values.records import fields_of, is_model, is_record
+from trimaran.client.values.records import fields_of, is_model, is_record
 
 Shape = Any
 PLAIN = "json"
@@ -39,6 +40,10 @@ _SCALARS: dict[str, type] = {
 }
 _COLLECTIONS: dict[str, type] = {kind.__name__: kind for kind in (list, tuple, set, frozenset)}
 _NOT_FINITE = ("nan", "inf", "-inf")
+
+
+class UnknownShape(ValueError):
+    """A shape names a type that this release of the application, or of Trimaran, does not have."""
 
 
 def describe(value: Any, classes: Mapping[str, type]) -> tuple[Any, Shape]:
@@ -72,7 +77,7 @@ def describe(value: Any, classes: Mapping[str, type]) -> tuple[Any, Shape]:
 
 
 def restore(value: Any, shape: Shape, classes: Mapping[str, type]) -> Any:
-    """Reverse `describe`. Raises `ValueError` for an unknown shape or class."""
+    """Reverse `describe`. Raises `UnknownShape` for an unknown shape or class."""
     match shape:
         case "json":
             return value
@@ -94,9 +99,9 @@ def restore(value: Any, shape: Shape, classes: Mapping[str, type]) -> Any:
         case ["class", name] if name in classes:
             kind: Any = classes[name]
             if is_model(kind):
-                return kind.model_validate_json(to_json(value), by_alias=False, by_name=True)
-            return from_json(to_json(value), kind)
-    raise ValueError(f"the type {shape!r:.100} is not known to this release of the task")
+                return kind.model_validate_json(write_json(value), by_alias=False, by_name=True)
+            return from_json(write_json(value), kind)
+    raise UnknownShape(f"the type {shape!r:.100} is not known to this release of the task")
 
 
 def _describe_instance(value: Any, classes: Mapping[str, type]) -> tuple[Any, Shape]:
@@ -107,7 +112,7 @@ def _describe_instance(value: Any, classes: Mapping[str, type]) -> tuple[Any, Sh
         return dict(zip(fields, items, strict=True)), ["dataclass", kind.__qualname__, shapes]
     if is_model(kind):
         return value.model_dump(mode="json", by_alias=False, round_trip=True), ["class", kind.__qualname__]
-    return msgspec.json.decode(to_json(value)), ["class", kind.__qualname__]
+    return msgspec.json.decode(write_json(value)), ["class", kind.__qualname__]
 
 
 def _dataclass(kind: type, values: dict[str, Any]) -> Any:
@@ -122,7 +127,7 @@ def _dataclass(kind: type, values: dict[str, Any]) -> Any:
 def _describe_key(key: Any, classes: Mapping[str, type]) -> tuple[str, Shape]:
     """Describe a dictionary key. One that is not text is written as JSON text, with the shape `["key", SHAPE]`."""
     value, shape = describe(key, classes)
-    return (value, shape) if isinstance(value, str) else (to_json(value), ["key", shape])
+    return (value, shape) if isinstance(value, str) else (write_json(value), ["key", shape])
 
 
 def _restore_key(key: str, shape: Shape, classes: Mapping[str, type]) -> Any:

@@ -29,6 +29,34 @@ def fields_of(record: Any) -> dict[str, Any]:
     return {name: getattr(record, name) for name in field_names(kind) or () if hasattr(record, name)}
 
 
+def extra_attributes(sent: Any, received: Any) -> list[str]:
+    """Return the attributes that were set on a record and that its copy lacks. A cached property does not count."""
+    names = getattr(sent, "__dict__", ())
+    return [name for name in names if name not in vars(received) and not _is_implied(type(sent), name)]
+
+
+def _is_implied(kind: type, name: str) -> bool:
+    return name == "__orig_class__" or hasattr(getattr(kind, name, None), "__get__")
+
+
+def field_of_key(record: Any, key: Any) -> str | None:
+    """Return the field that `key` has filled when `record` was decoded from a dictionary. None: it was ignored."""
+    kind: Any = type(record)
+    if issubclass(kind, msgspec.Struct):
+        tag = kind.__struct_config__.tag_field
+        return {tag: tag, **dict(zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True))}.get(key)
+    if not is_model(kind):
+        return key if key in (field_names(kind) or ()) else None
+    for name in record.model_fields_set:
+        alias = getattr(kind.model_fields.get(name), "validation_alias", None)
+        for choice in getattr(alias, "choices", [alias]):
+            if key in (name, choice):
+                return str(name)
+            if key in getattr(choice, "path", ())[:1]:  # The field is only a part of the key's value.
+                return ""
+    return None
+
+
 @lru_cache(maxsize=1024)
 def field_names(kind: Any) -> tuple[str, ...] | None:
     """Return the field names of a dataclass, a struct or an attrs class, and None for any other class."""

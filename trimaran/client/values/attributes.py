@@ -1,0 +1,30 @@
+"""The check of a message's attributes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+BUILT_INS: list[tuple[type, Callable[[Any], Any]]] = [(str, str.__str__), (int, int.__int__), (float, float.__float__)]
+"""The functions that copy an instance of a subclass to its built-in type, whichever methods the subclass overrides."""
+_PLAIN = frozenset({str, int, float, bool, bytes, bytearray, memoryview})
+
+
+def encode_attributes(attributes: Any) -> Any:
+    """Return attributes of built-in types. Raises `TypeError` for a value such as a `UUID`, which would arrive as text.
+
+    The cluster checks everything else, such as the names and the ranges of numbers.
+    """
+    if not isinstance(attributes, Mapping):
+        return attributes
+    return {name: value if type(value) in _PLAIN else _built_in(name, value) for name, value in attributes.items()}
+
+
+def _built_in(name: str, value: Any) -> Any:
+    for kind, convert in BUILT_INS:
+        if isinstance(value, kind):
+            return convert(value)
+    raise TypeError(
+        f"the attribute {name!r} cannot be of type {type(value).__name__}: "
+        "convert it to a string, a number, a boolean or bytes"
+    )
