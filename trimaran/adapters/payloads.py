@@ -37,7 +37,7 @@ def to_note(data: bytes) -> str:
         size = len(note)
     if size > NOTE_BYTES_MAX:
         raise ValueError(f"it has {size:,} bytes, and the limit is {NOTE_BYTES_MAX:,}")
-    return note
+    return str(note)  # A note is sent as it is, so it must not be an `Unlabelled`.
 
 
 def from_note(note: str) -> bytes:
