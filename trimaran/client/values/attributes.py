@@ -7,7 +7,8 @@ from typing import Any
 
 BUILT_INS: list[tuple[type, Callable[[Any], Any]]] = [(str, str.__str__), (int, int.__int__), (float, float.__float__)]
 """The functions that copy an instance of a subclass to its built-in type, whichever methods the subclass overrides."""
-_PLAIN = frozenset({str, int, float, bool, bytes, bytearray, memoryview})
+_PLAIN = frozenset({str, int, float, bool, bytes, bytearray, memoryview, type(None), list, dict})
+"""The types that MessagePack keeps. The cluster refuses the last three."""
 
 
 def encode_attributes(attributes: Any) -> Any:
@@ -25,6 +26,6 @@ def _built_in(name: str, value: Any) -> Any:
         if isinstance(value, kind):
             return convert(value)
     raise TypeError(
-        f"the attribute {name!r} cannot be of type {type(value).__name__}: "
+        f"nothing was sent, because the attribute {name!r} cannot be of type {type(value).__name__}: "
         "convert it to a string, a number, a boolean or bytes"
     )
