@@ -28,7 +28,7 @@ call            `call` has `method`, `path` and perhaps `body`, for any route.
 request         `request` has `queue` and `body`, and waits a minute for the reply.
 values          `send_value` has `queue`, `value` and `attributes`. `respond` consumes a `queue`: it prints `received`
                 with `value` and `attributes`, and replies with the value whose JSON is in the attribute `reply`.
-loose_json      Bodies of any JSON content type are decoded, and so are objects and arrays without a type.
+loose_json      JSON objects and arrays without a content type are decoded.
 
 `publish`, `call`, `request` and `send_value` print `returned` with their result as `value`. Values that JSON lacks are
 tagged: {"$bytes": base64}, {"$set": items}, {"$map": pairs}, and {"$integer": digits} above 2**53.

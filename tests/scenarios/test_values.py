@@ -110,4 +110,4 @@ async def test_replies_are_received_and_sent(scene, admin, queue) -> None:
         for name, row in values_of("reply", only_sent=True).items():
             sent = await handle.send(name, attributes={"reply": json.dumps(row.value)})
             note = (await handle.wait_for(sent, timeout=WAIT_TIMEOUT_S))["note"]
-            assert exact(json.loads(note)) == exact(row.received), name
+            assert exact(json.loads(note)) == exact(json.loads(note_of(row))), name

@@ -32,8 +32,8 @@ class Row:
             self.received = self.value
 
 
-def loose_json(text: str, content_type: str | None, value: Any) -> Row:
-    return Row("body", text, text, content_type, is_sent=False, bodies={"loose_json": value})
+def parsed(text: str, content_type: str, value: Any) -> Row:
+    return Row("body", value, text, content_type, is_sent=False)
 
 
 ALL = "body attribute reply"
@@ -45,22 +45,23 @@ VALUES = {
     "zero": Row(ALL, 0, "0"),
     "fraction": Row(ALL, -1.5, "-1.5"),
     "largest safe integer": Row(ALL, 2**53 - 1, "9007199254740991"),
-    "large id": Row(ALL, {"$integer": str(ID)}, str(ID), is_sent=False),
+    "large id": Row(ALL, {"$integer": str(ID)}, str(ID)),
     "boolean": Row(ALL, False, "false"),
     "null": Row("body reply", None, "null"),
     "object": Row("body reply", {"a": [1, None, {}, "é"]}, '{"a":[1,null,{},"é"]}'),
     "empty array": Row("body reply", [], "[]"),
     "nested set": Row("body reply", {"a": {"$set": [1]}}, '{"a":[1]}', received={"a": [1]}),
-    "nested map": Row("body reply", [{"$map": [[1, {"$set": []}]]}], '[{"1":[]}]', received=[{"1": []}]),
+    "nested map": Row("body reply", [{"$map": [["1", {"$set": []}]]}], '[{"1":[]}]', received=[{"1": []}]),
     "half an emoji": Row("body reply", ["\ud83d"], '["\\ud83d"]', is_sent=False),
     "bytes": Row("body", {"$bytes": "/wA="}, b"\xff\0", None),
-    "binary attribute": Row("attribute", {"$bytes": "/wA="}, b"\xff\0", is_sent=False),
+    "binary attribute": Row("attribute", {"$bytes": "/wA="}, b"\xff\0"),
     "bytes of JSON": Row("body", [1], b"[1]", is_sent=False),
-    "text that looks like JSON": Row("body", "[1]", "[1]", "text/plain", is_sent=False),
+    "text that looks like JSON": Row("body", "[1]", "[1]", "text/plain"),
     "other content type": Row("body", "<a/>", "<a/>", "application/xml", is_sent=False),
-    "JSON without a type": loose_json('{"a":1}', None, {"a": 1}),
-    "JSON with a charset": loose_json("[1]", "application/json; charset=utf-8", [1]),
-    "JSON by its suffix": loose_json("[1]", "application/cloudevents+json", [1]),
+    "JSON without a type": Row("body", '{"a":1}', '{"a":1}', None, is_sent=False, bodies={"loose_json": {"a": 1}}),
+    "JSON with a charset": parsed("[1]", "Application/JSON; charset=utf-8", [1]),
+    "JSON by its suffix": parsed("[1]", "application/cloudevents+json", [1]),
+    "a type that only begins like JSON": parsed("[1]", "application/json-seq", "[1]"),
 }
 
 

@@ -1,13 +1,15 @@
 /** Converts between values and messages, as the Python client does. */
 
 import { types } from "node:util";
-import { opaqueKind, toJson } from "./json.js";
+import { fromJson, toJson } from "./json.js";
 import type { DeliveredOut, MessageIn } from "./wire.js";
 
 const CONTENT_TYPE = "content-type";
+const JSON_TYPE = /^\s*application\/([^\s;]+\+)?json\s*(;|$)/i;
+const UTF_8 = new TextDecoder("utf-8", { fatal: true });
 const OBJECT_OR_ARRAY = /^\s*[{[]/;
 
-export type Attributes = Readonly<Record<string, string | number | boolean>>;
+export type Attributes = Readonly<Record<string, string | number | bigint | boolean | Uint8Array>>;
 
 export interface MessageOptions {
   /** Deliver the message after this time. */
@@ -29,23 +31,53 @@ export interface MessageOptions {
   attributes?: Attributes;
 }
 
-/** Encode a string as text, a `Uint8Array` as bytes, and any other value as JSON. */
+/**
+ * Encode a string as text, a `Uint8Array` as bytes, and any other value as JSON. Throws `TypeError` if the body or an
+ * attribute would arrive changed.
+ */
 export function encodeMessage(body: unknown, options: MessageOptions): MessageIn {
   const { delayMs, at, ttlMs, priority, group, key, unique, dedupId, attributes } = options;
   const [delay_ms, ttl_ms] = [delayMs, ttlMs].map((ms) => ms && Math.ceil(ms));
-  const fields = { delay_ms, at: at?.toISOString(), ttl_ms, priority, group, key, unique };
-  const message: MessageIn = { ...fields, dedup_id: dedupId, attributes: attributes && { ...attributes } };
-  const labelled = (type: string) => ({ ...message, attributes: { [CONTENT_TYPE]: type, ...attributes } });
+  const fields = { delay_ms, at: at?.toISOString(), ttl_ms, priority, group, key, unique, dedup_id: dedupId };
+  const message: MessageIn = { ...fields, ...(attributes && encodeAttributes(attributes)) };
+  const given = message.attributes?.[CONTENT_TYPE];
+  const labelled = (type: string) => ({
+    ...message,
+    attributes: { ...message.attributes, [CONTENT_TYPE]: given ?? type },
+  });
   if (types.isUint8Array(body)) return { ...message, body_base64: Buffer.from(body).toString("base64") };
   if (typeof body === "string") return { ...(OBJECT_OR_ARRAY.test(body) ? labelled("text/plain") : message), body };
-  const kind = opaqueKind(body);
-  const json = kind ? undefined : toJson(body);
-  if (json === undefined) {
+  if (given !== undefined && !JSON_TYPE.test(String(given))) {
     throw new TypeError(
-      `A body cannot be of type ${kind ?? typeof body}. Send a string, a Uint8Array or a JSON value.`,
+      `The body would arrive as text, because the attribute ${CONTENT_TYPE} is ${given}. Remove or rename that attribute.`,
     );
   }
-  return { ...labelled("application/json"), body: json };
+  return { ...labelled("application/json"), body: toJson(body) };
+}
+
+function encodeAttributes(given: Attributes): Pick<MessageIn, "attributes" | "attribute_types"> {
+  const entries = Object.entries(given);
+  const binary = entries.filter(([, value]) => types.isUint8Array(value));
+  const encoded = entries.map(([name, value]) => {
+    if (types.isUint8Array(value)) return [name, Buffer.from(value).toString("base64")];
+    if (typeof value === "object")
+      throw new TypeError(`The attribute ${name} must be a string, a number, a boolean or bytes.`);
+    return [name, value];
+  });
+  return {
+    attributes: Object.fromEntries(encoded) as MessageIn["attributes"],
+    attribute_types: binary.length ? Object.fromEntries(binary.map(([name]) => [name, "Binary"])) : undefined,
+  };
+}
+
+/** Return a message's attributes, with the binary ones decoded. */
+export function decodeAttributes({ attributes, attribute_types: kinds }: DeliveredOut): Attributes {
+  if (!kinds) return attributes;
+  const isBinary = (name: string) => Object.hasOwn(kinds, name) && kinds[name]?.startsWith("Binary");
+  const entries = Object.entries(attributes);
+  return Object.fromEntries(
+    entries.map(([name, value]) => [name, isBinary(name) ? Buffer.from(String(value), "base64") : value]),
+  );
 }
 
 export function textOf({ body, body_base64 }: DeliveredOut): string {
@@ -55,19 +87,19 @@ export function textOf({ body, body_base64 }: DeliveredOut): string {
 /**
  * Return a body as a JSON value, a string or bytes.
  *
- * Typed Python queues, SQS clients and `body_json` send JSON without a content type. So a body without a content type
- * is parsed too, if it looks like a JSON object or array.
+ * SQS clients, the command and typed Python queues of release 0.6 send JSON without a content type. So a body without a
+ * content type is parsed too, if it is a JSON object or array.
  */
 export function decodeBody(message: DeliveredOut): unknown {
   const type = message.attributes[CONTENT_TYPE];
-  if (/^application\/(.*\+)?json\b/i.test(String(type))) return JSON.parse(textOf(message));
-  if (message.body === undefined) return Buffer.from(message.body_base64 ?? "", "base64");
-  return type === undefined && OBJECT_OR_ARRAY.test(message.body) ? jsonOrText(message.body) : message.body;
+  const body = message.body ?? Buffer.from(message.body_base64 ?? "", "base64");
+  if (JSON_TYPE.test(String(type))) return fromJson(typeof body === "string" ? body : UTF_8.decode(body));
+  return typeof body === "string" && type === undefined && OBJECT_OR_ARRAY.test(body) ? jsonOrText(body) : body;
 }
 
 export function jsonOrText(text: string): unknown {
   try {
-    return JSON.parse(text);
+    return fromJson(text);
   } catch {
     return text;
   }

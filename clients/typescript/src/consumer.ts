@@ -4,7 +4,7 @@ import { randomUUID } from "node:crypto";
 import type { Post, Request, Result } from "./calls.js";
 import { APIError, DeadLetter, LeaseLost, RetryLater, TrimaranError, Unavailable } from "./errors.js";
 import { checkInteger, restored } from "./errors.js";
-import { parseAsTexts, toJson } from "./json.js";
+import { toJson } from "./json.js";
 import { type Lease, Leases } from "./leases.js";
 import { type Message, messageOf } from "./message.js";
 import type { Nodes } from "./nodes.js";
@@ -183,14 +183,11 @@ export class PollingConsumer<T, R> implements Consumer {
     await sleep(jittered(100), this.#stopping.signal);
   }
 
-  async #start(leases: Leases, { document, text, isRepeat, respondedAt }: Result<ReceivedOut>): Promise<void> {
+  async #start(leases: Leases, { document, isRepeat, respondedAt }: Result<ReceivedOut>): Promise<void> {
     const { leaseMs } = leases;
     // A node without an estimate of the cluster's clock omits the field. A retried poll's lease is then extended at once.
     const endsAt = respondedAt + (document.lease_remaining_ms ?? (isRepeat ? (2 * leaseMs) / 3 : leaseMs));
     const leased = document.messages.map((raw) => ({ raw, lease: leases.add(raw.receipt, endsAt) }));
-    // A second parse of the response, in which numbers stay text and so keep all their digits. This parse happens only
-    // when a handler first reads `message.attributeTexts`.
-    let exact: { messages: { attributes: Record<string, string> }[] } | undefined;
     let turnAt = performance.now();
     for (const [position, { raw, lease }] of leased.entries()) {
       // Let the previous handler run until it waits for I/O or a timer. Use `nextTick`, which stays in the current
@@ -205,14 +202,13 @@ export class PollingConsumer<T, R> implements Consumer {
           return this.#settler.release(unstarted, BRIEFLY);
         }
       }
-      const texts = () => (exact ??= parseAsTexts(text) as typeof exact)?.messages[position]?.attributes;
       const finish = () => {
         leases.held.delete(lease);
         this.#tasks.delete(lease);
         this.#wake?.();
       };
       this.#running++;
-      const task = this.#process(raw, lease, texts).catch((error: unknown) => this.#report(error, raw.message_id));
+      const task = this.#process(raw, lease).catch((error: unknown) => this.#report(error, raw.message_id));
       this.#tasks.set(lease, task.finally(finish));
     }
   }
@@ -237,7 +233,7 @@ export class PollingConsumer<T, R> implements Consumer {
     }
   }
 
-  async #process(raw: DeliveredOut, lease: Lease, texts: () => Message["attributeTexts"]): Promise<void> {
+  async #process(raw: DeliveredOut, lease: Lease): Promise<void> {
     const { receipt, message_id: id } = raw;
     const { signal } = lease.aborter;
     const sends: SendsIn[] = [];
@@ -246,7 +242,7 @@ export class PollingConsumer<T, R> implements Consumer {
       let note;
       try {
         signal.throwIfAborted();
-        const result = await this.handler(messageOf(raw, lease, sends, texts, this.source.parse));
+        const result = await this.handler(messageOf(raw, lease, sends, this.source.parse));
         // A handler that has read `message.signal` may have returned early because the signal aborted. The work may
         // then be unfinished, so throw instead of acking the message.
         if (lease.isWatched) signal.throwIfAborted();
@@ -282,14 +278,17 @@ export class PollingConsumer<T, R> implements Consumer {
    * because the handler's work is done.
    */
   #noteOf(result: R, id: number): string | undefined {
+    if (result === undefined) return undefined;
     try {
       const note = toJson(result);
-      if (note === undefined) return note;
       if (Buffer.byteLength(note) <= NOTE_BYTES_MAX && Buffer.byteLength(JSON.stringify(note)) <= QUOTED_NOTE_BYTES_MAX)
         return note;
       throw new RangeError(`it is too large for a note of ${NOTE_BYTES_MAX} bytes`);
     } catch (cause) {
-      this.#report(new TrimaranError("The handler's result is not stored. Return less, or nothing.", { cause }), id);
+      this.#report(
+        new TrimaranError("The handler's result is not stored. Return a small JSON value, or nothing.", { cause }),
+        id,
+      );
       return undefined;
     }
   }

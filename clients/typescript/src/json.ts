@@ -1,59 +1,99 @@
-/** Converts message bodies and handlers' results to JSON, and warns if that loses data. */
+/** Writes and reads JSON without changing a value. An integer that a `number` cannot hold exactly is a `bigint`. */
 
+import { randomUUID } from "node:crypto";
 import { types } from "node:util";
 
-/**
- * Matches JSON text in which `JSON.stringify` may have lost data. For example, a Set, a Map or a Promise becomes `{}`.
- * The pattern also matches the output for byte arrays and for unpaired surrogates. If the text matches, `toJson`
- * encodes the value again with a replacer function, which is too slow to use for every value.
- */
-const SUSPECT = /\{\}|\{"type":"Buffer"|\{"0":|\\ud[89a-f]/;
-const warned = new Set<string>();
+/** A deeper value takes the slow path, which also finds cycles. */
+const PLAIN_DEPTH_MAX = 32;
+const LONG_INTEGER = /(?:^|[\s:,[])-?\d{16}/;
+const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|[\d-][\w.+-]*/g;
 
-/** Return the class of an object that has no JSON form, such as a Promise, a Map or a Blob. */
-export function opaqueKind(value: unknown): string | undefined {
-  if (typeof value !== "object" || !value || "toJSON" in value || !Object.getPrototypeOf(value)) return undefined;
-  return (value as { [Symbol.toStringTag]?: string })[Symbol.toStringTag];
+/**
+ * Encode a value as JSON. A nested Set becomes an array, and a nested Map becomes an object. Throws `TypeError` if JSON
+ * would lose any content.
+ */
+export function toJson(value: unknown): string {
+  return isPlain(value, 0) ? JSON.stringify(value) : write(value, "", []);
 }
 
-/**
- * Encode a value as JSON. As in the Python client, a nested Set becomes an array, and a nested Map becomes an object. A
- * warning is emitted for any other value that JSON cannot represent without loss.
- */
-export function toJson(root: unknown): string | undefined {
-  const plain = JSON.stringify(root) as string | undefined;
-  function replace(this: Record<string, unknown>, key: string, value: unknown): unknown {
-    // Do not convert a top-level Set or Map, because handlers return those by accident. For example, the handler `({ id
-    // }) => seen.add(id)` returns the whole Set `seen`.
-    if (value !== root && types.isSet(value)) return [...value];
-    if (value !== root && types.isMap(value) && [...value.keys()].every((each) => typeof each !== "object"))
-      return Object.fromEntries(value as Map<string, unknown>);
-    const kind = types.isNativeError(value) ? "Error" : types.isRegExp(value) ? "RegExp" : opaqueKind(value);
-    if (types.isUint8Array(this[key])) warn("bytes, which arrive as an object. Convert them to base64");
-    else if (kind) warn(`a value of type ${kind}, whose content JSON drops. Convert it to a JSON value`);
-    else if (typeof value === "string" && /\p{Surrogate}/u.test(value))
-      warn("half a surrogate pair, which other languages may refuse. Call toWellFormed() on text that you cut");
-    return value;
+/** Like `JSON.parse`, but an integer outside the safe range of `number` becomes a `bigint`. */
+export function fromJson(json: string): unknown {
+  const value: unknown = JSON.parse(json);
+  if (!LONG_INTEGER.test(json)) return value;
+  // Before Node.js 21, a reviver cannot see a number's digits. So each such integer is first turned into a string, with
+  // a random prefix that no other string has.
+  const prefix = randomUUID();
+  const isUnsafe = (token: string) => /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
+  const marked = json.replace(STRING_OR_NUMBER, (token) => (isUnsafe(token) ? `"${prefix}${token}"` : token));
+  if (marked.length === json.length) return value;
+  return JSON.parse(marked, (_, each: unknown) =>
+    typeof each === "string" && each.startsWith(prefix) ? BigInt(each.slice(prefix.length)) : each,
+  );
+}
+
+/** Whether `JSON.stringify`, which is much faster than `write`, gives the right text. */
+function isPlain(value: unknown, depth: number): boolean {
+  if (typeof value === "string" || typeof value === "boolean" || value === null) return true;
+  if (typeof value === "number") return Math.abs(value) <= Number.MAX_SAFE_INTEGER;
+  if (typeof value !== "object" || depth > PLAIN_DEPTH_MAX || "toJSON" in value) return false;
+  if (Array.isArray(value)) {
+    for (const item of value) if (!isPlain(item, depth + 1)) return false;
+    return true;
   }
-  try {
-    return plain && SUSPECT.test(plain) ? JSON.stringify(root, replace) : plain;
-  } catch {
-    warn("a Set or Map that arrives empty, because it holds a cycle or a bigint. Convert it to a JSON value");
-    return plain;
+  if (Object.getPrototypeOf(value) !== Object.prototype) return false;
+  for (const name in value) {
+    const member = (value as Record<string, unknown>)[name];
+    if (member !== undefined && !isPlain(member, depth + 1)) return false;
   }
+  return true;
 }
 
-/**
- * Parse valid JSON, but return each number, boolean and null as a string with its source text. Large integers thus keep
- * all their digits. The function puts quotes around those values before it calls `JSON.parse`. A reviver function
- * cannot do the job, because before Node.js 21 a reviver has no access to the source text.
- */
-export function parseAsTexts(json: string): unknown {
-  const quoted = (token: string) => (token.startsWith('"') ? token : `"${token}"`);
-  return JSON.parse(json.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[\w.+-]+/g, quoted));
+function write(given: unknown, path: string, ancestors: unknown[]): string {
+  const refusal = (what: string, remedy = "Convert it to a JSON value") =>
+    new TypeError(`JSON cannot represent ${what}${path && ` at ${path}`}. ${remedy}.`);
+  if (ArrayBuffer.isView(given)) throw refusal("bytes", "Convert them to base64, or send them as the whole body");
+  if (types.isDate(given) && Number.isNaN(given.getTime())) throw refusal("an invalid Date");
+  const value = unwrapped(given);
+  if (typeof value === "string" || typeof value === "boolean" || value === null) return JSON.stringify(value);
+  if (typeof value === "bigint") return String(value);
+  if (typeof value === "number") {
+    if (!Number.isFinite(value)) throw refusal(String(value), "Send null or a string instead");
+    // Without an exponent, a receiver would take the rounded digits for an exact integer.
+    return Math.abs(value) > Number.MAX_SAFE_INTEGER ? value.toExponential() : JSON.stringify(value);
+  }
+  if (typeof value !== "object") throw refusal(`a value of type ${typeof value}`);
+  if (ancestors.includes(given)) throw refusal("a value that contains itself");
+  // A Set or Map is converted only inside another value, because handlers return them by accident. For example, the
+  // handler `({ id }) => seen.add(id)` returns the whole Set `seen`.
+  const isNested = ancestors.length > 0;
+  const inner = (part: unknown, step: string) => write(part, path + step, [...ancestors, given]);
+  if (Array.isArray(value) || (isNested && types.isSet(value)))
+    return `[${Array.from(value as Iterable<unknown>, (item, index) => inner(item, `[${index}]`)).join()}]`;
+  let members: [unknown, unknown][];
+  if (isNested && types.isMap(value)) {
+    members = [...value];
+    const keys = members.map(([key]) => key).filter((key) => ["string", "number", "bigint"].includes(typeof key));
+    if (new Set(keys.map(String)).size < members.length)
+      throw refusal("the keys of the Map", "Use strings, or send an array of pairs");
+  } else {
+    const kind = opaqueKind(value);
+    if (kind) throw refusal(`a value of type ${kind}`);
+    members = Object.entries(value);
+  }
+  const present = members.filter(([, member]) => member !== undefined);
+  return `{${present.map(([key, member]) => `${JSON.stringify(String(key))}:${inner(member, `.${String(key)}`)}`).join()}}`;
 }
 
-function warn(loss: string): void {
-  if (!warned.has(loss)) process.emitWarning(`A body or a handler's result has ${loss}.`, "TrimaranWarning");
-  warned.add(loss);
+/** Return what `JSON.stringify` would encode in place of an object: its own JSON form, or the primitive in it. */
+function unwrapped(value: unknown): unknown {
+  if (typeof value !== "object" || !value) return value;
+  if ("toJSON" in value && typeof value.toJSON === "function") return (value as { toJSON(): unknown }).toJSON();
+  return types.isBoxedPrimitive(value) ? value.valueOf() : value;
+}
+
+/** Return the class of an object whose content is not in its properties, such as a Promise, an Error or a Blob. */
+function opaqueKind(value: object): string | undefined {
+  if (value instanceof Error) return "Error";
+  const kind = Object.prototype.toString.call(value).slice("[object ".length, -1);
+  return kind === "Object" || !Object.getPrototypeOf(value) ? undefined : kind;
 }

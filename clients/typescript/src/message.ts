@@ -1,7 +1,8 @@
 /** A message, as its handler sees it. */
 
-import { type Attributes, type MessageOptions, decodeBody, encodeMessage, textOf } from "./codec.js";
+import { type Attributes, type MessageOptions, decodeAttributes, decodeBody, encodeMessage, textOf } from "./codec.js";
 import { TrimaranError } from "./errors.js";
+import { toJson } from "./json.js";
 import type { Lease } from "./leases.js";
 import type { SendOptions } from "./options.js";
 import type { DeliveredOut, SendsIn } from "./wire.js";
@@ -16,15 +17,9 @@ export interface Message<T = unknown> {
   /** The message's id within its queue. */
   readonly id: number;
   readonly body: T;
-  /** The body as it was sent. Integers above 2^53 keep their digits here. */
+  /** The body as it was sent. */
   readonly text: string;
   readonly attributes: Attributes;
-  /**
-   * The attributes, with each value as a string. Unlike in `attributes`, integers above 2^53 keep all their digits.
-   * Every received message has this property. The property is optional only so that a test can build a `Message`
-   * without it.
-   */
-  readonly attributeTexts?: Readonly<Record<string, string>>;
   /** The number of this delivery, starting at 1. */
   readonly attempt: number;
   /** The message as the HTTP API returned it, with its group, key, routing key and times. */
@@ -43,7 +38,6 @@ export function messageOf<T>(
   raw: DeliveredOut,
   lease: Lease,
   sends: SendsIn[],
-  texts: () => Message["attributeTexts"],
   parse?: (text: string) => T,
 ): Message<T> {
   return {
@@ -52,10 +46,7 @@ export function messageOf<T>(
     get text() {
       return textOf(raw);
     },
-    attributes: raw.attributes,
-    get attributeTexts() {
-      return texts();
-    },
+    attributes: decodeAttributes(raw),
     attempt: raw.attempt,
     raw,
     get signal() {
@@ -65,6 +56,7 @@ export function messageOf<T>(
     sendWithAck({ name }, body, options = {}) {
       if (lease.isSettling) throw new TrimaranError("sendWithAck must be called before the handler ends.");
       const message = encodeMessage(body, options);
+      toJson(message); // Throws now, in the handler, if an attribute or an option is invalid.
       const step = sends.find((each) => each.queue === name);
       if (step) step.messages.push(message);
       else sends.push({ queue: name, messages: [message] });

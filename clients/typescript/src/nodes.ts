@@ -7,6 +7,7 @@ import type { Call, Caller, Result } from "./calls.js";
 import { type Credentials, type Key, credentialsOf } from "./credentials.js";
 import { APIError, type Outcome, TrimaranError, Unavailable } from "./errors.js";
 import { Connections, type Response, Untrusted } from "./http.js";
+import { fromJson, toJson } from "./json.js";
 import { Semaphore, abortable, jittered, linked, sleep, withTimeout } from "./waiting.js";
 
 /** The limit on concurrent requests. It keeps a burst of sends from using up the file descriptors. */
@@ -205,7 +206,7 @@ function encode({ method, path, body, headers: extra, idempotencyKey }: Call): P
     headers["idempotency-key"] = /^[!-~]{0,255}$/.test(key) ? key : createHash("sha256").update(key).digest("hex");
   }
   if (body === undefined) return { body, headers };
-  const data = Buffer.from(JSON.stringify(body));
+  const data = Buffer.from(toJson(body));
   return {
     body: data,
     headers: { ...headers, "content-type": "application/json", "content-length": `${data.length}` },
@@ -216,7 +217,7 @@ function encode({ method, path, body, headers: extra, idempotencyKey }: Call): P
 function decode(url: string, { status, headers, text }: Response): object | undefined {
   if (!text && status < 300) return undefined;
   try {
-    const document: unknown = JSON.parse(text);
+    const document = fromJson(text);
     if (typeof document === "object" && document) return document;
   } catch {
     // The text is not JSON, so it probably comes from a proxy.

@@ -8,6 +8,7 @@
 import { AsyncResource } from "node:async_hooks";
 import type { Call } from "./calls.js";
 import { APIError } from "./errors.js";
+import { toJson } from "./json.js";
 import type { Nodes } from "./nodes.js";
 import { outsideSpans, traceHeaders } from "./tracing.js";
 import { abortable } from "./waiting.js";
@@ -38,7 +39,7 @@ export class Sender {
     // An idempotency key identifies a whole request, so a send with the caller's own key is never batched.
     if (!body.group || idempotencyKey !== undefined) return (await this.#post(call))[0] ?? 0;
     const name = `${path} ${body.group}`;
-    const fields = { size: JSON.stringify(body).length, scope: new AsyncResource("trimaran") };
+    const fields = { size: toJson(body).length, scope: new AsyncResource("trimaran") };
     return this.nodes.track(signal, (signal) => {
       const sent = new Promise<number>((resolve, reject) => {
         const waiting = this.#groups.get(name);

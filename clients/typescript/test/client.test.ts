@@ -56,7 +56,7 @@ test("bodies arrive as they were sent", async (context) => {
 
 test("JSON without a label is parsed, and a parser sees every digit", async (context) => {
   const { client, queue } = await open(context);
-  const messages = [{ body_json: { item: "sloop" } }, { body: "[INFO] not JSON" }, { body: "9007199254740993" }];
+  const messages = [{ body: '{"item":"sloop"}' }, { body: "[INFO] not JSON" }, { body: "9007199254740993" }];
   await client.request("POST", `/v1/queues/${queue.name}/messages`, { messages });
   const received: Message[] = [];
   const consumer = queue.consume((message) => void received.push(message));
@@ -481,20 +481,48 @@ test("requests share a signal and a limited number of long polls, and none waits
   assert.deepEqual([replies, warn.mock.callCount()], [150 - 128, 0]);
 });
 
-test("a value that JSON changes is still sent, with one warning", async (context) => {
-  const warn = context.mock.method(process, "emitWarning", () => undefined);
-  const { queue, bodies } = await open(context);
-  const values = [Promise.resolve(), Buffer.of(1), new Error(), new Set([1n]), new Map([[{}, 1]])];
-  const sent = [...values, ...values, {}, new Date()].map((value) => ({ value }));
-  for (const body of sent) await queue.send(body, { ttlMs: 600_000.5, delayMs: 600_000.5 });
-  assert.deepEqual(
-    await bodies(),
-    sent.map((body) => JSON.stringify(body)),
-  );
-  const seen = new Set();
-  queue.consume(({ id }) => seen.add(id));
-  assert.deepEqual(await queue.request("x"), {});
-  assert.equal(warn.mock.callCount(), values.length + 1);
+test("a value that JSON would change is refused", async (context) => {
+  const { client, queue, bodies } = await open(context);
+  const cyclic: unknown[] = [];
+  cyclic.push(cyclic);
+  const opaque = [Promise.resolve(), new Error(), /x/, new URLSearchParams(), new WeakMap(), String, Symbol()];
+  const bytes = [Buffer.of(1), new Float32Array(1), new ArrayBuffer(1)];
+  const maps = [
+    new Map([[{}, 1]]),
+    new Map<unknown, number>([
+      [1, 1],
+      ["1", 2],
+    ]),
+  ];
+  const others = [NaN, Infinity, new Set([-Infinity]), [undefined], new Array(1), new Date(NaN), cyclic];
+  for (const value of [...opaque, ...bytes, ...maps, ...others]) {
+    await assert.rejects(queue.send({ value }), { name: "TypeError", message: /at \.value/ });
+    await assert.rejects(
+      client.request("POST", `/v1/queues/${queue.name}/messages`, { body_json: [value] }),
+      TypeError,
+    );
+  }
+  for (const body of [undefined, NaN, new Set(), new Error()]) await assert.rejects(queue.send(body), TypeError);
+  for (const attributes of [{ a: NaN }, { a: new Date() }, { "content-type": "image/png" }])
+    await assert.rejects(queue.send({}, { attributes: attributes as never, group: "g" }), TypeError);
+  const value = { set: new Set([1n]), map: new Map([[1, 2]]), at: new Date(0), absent: undefined, large: 2 ** 60 };
+  await queue.send(value, { ttlMs: 600_000.5, delayMs: 600_000.5 });
+  const text = '{"set":[1],"map":{"1":2},"at":"1970-01-01T00:00:00.000Z","large":1.152921504606847e+18}';
+  assert.deepEqual(await bodies(), [text]);
+  const errors: unknown[] = [];
+  queue.consume(() => [NaN], { onError: (error) => errors.push(error) });
+  await assert.rejects(queue.request("x"), NoReply);
+  assert.equal(errors.length, 1);
+});
+
+test("large integers and bytes survive in bodies, attributes and replies", async (context) => {
+  const { queue } = await open(context);
+  const body = { id: 2n ** 63n + 1n, text: "[12345678901234567890]", others: [-(2n ** 80n), 2 ** 60, 2 ** 53 - 1] };
+  const attributes = { id: body.id, raw: Buffer.of(255), toString: "x" };
+  const received: Message[] = [];
+  queue.consume((message) => received.push(message) && message.body);
+  assert.deepEqual(await queue.request(body, { attributes, group: "g" }), body);
+  assert.deepEqual(received[0]?.attributes, { ...attributes, "content-type": "application/json" });
 });
 
 test("errors keep their meaning across threads, and a cause does not change a reason", async (context) => {

@@ -19,25 +19,23 @@ const holding = new Map<string, () => void>();
 let consumer: Consumer | undefined;
 
 function emit(event: string, fields: object = {}): void {
-  console.log(JSON.stringify({ event, ...fields }));
+  console.log(JSON.stringify({ event, ...fields }, tagged));
 }
 
-function untagged(_: string, value: { $bytes?: string; $set?: []; $map?: [] } | null): unknown {
-  if (value?.$bytes) return Buffer.from(value.$bytes, "base64");
+function untagged(_: string, value: { $bytes?: string; $integer?: string; $set?: []; $map?: [] } | null): unknown {
+  if (value?.$bytes !== undefined) return Buffer.from(value.$bytes, "base64");
+  if (value?.$integer) return BigInt(value.$integer);
   return value?.$set ? new Set(value.$set) : value?.$map ? new Map(value.$map) : value;
 }
 
-function tagged(value: unknown, text: string | undefined): unknown {
-  if (Buffer.isBuffer(value)) return { $bytes: value.toString("base64") };
-  return typeof value === "number" && value > 2 ** 53 ? { $integer: text } : value;
+function tagged(this: Record<string, unknown>, name: string, value: unknown): unknown {
+  const original = this[name]; // `value` is the result of a Buffer's `toJSON`.
+  if (Buffer.isBuffer(original)) return { $bytes: original.toString("base64") };
+  return typeof value === "bigint" ? { $integer: String(value) } : value;
 }
 
-function respond({ body, text, attributes, attributeTexts, raw }: Message): unknown {
-  const entries = Object.entries(attributes).map(([name, value]) => [
-    name,
-    raw.attribute_types?.[name] === "Binary" ? { $bytes: value } : tagged(value, attributeTexts?.[name]),
-  ]);
-  emit("received", { value: tagged(body, text), attributes: Object.fromEntries(entries) });
+function respond({ body, attributes }: Message): unknown {
+  emit("received", { value: body, attributes });
   return JSON.parse(String(attributes.reply ?? null), untagged);
 }
 
@@ -78,7 +76,7 @@ async function perform(command: Command): Promise<void> {
   } else if (command.do === "call") {
     emit("returned", { value: await client.request(command.method, command.path, command.body) });
   } else if (command.do === "request") {
-    const queue = client.queue(command.queue, { parseReply: (text) => tagged(JSON.parse(text), text) });
+    const queue = client.queue(command.queue);
     emit("returned", { value: await queue.request(command.body, { timeoutMs: 60_000 }) });
   } else if (command.do === "respond") {
     client.queue(command.queue).consume(respond);
