@@ -10,28 +10,32 @@ import logging
 import os
 import time
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, MutableMapping, Sequence
 from contextlib import suppress
+from datetime import datetime
 from typing import Any
+from weakref import WeakValueDictionary
 
 import dramatiq
 from dramatiq.broker import Broker, Consumer, MessageProxy
 from dramatiq.common import current_millis
-from dramatiq.errors import ConnectionClosed, DecodeError, QueueJoinTimeout
+from dramatiq.errors import ActorNotFound, ConnectionClosed, DecodeError, QueueJoinTimeout
 from dramatiq.message import Message
-from dramatiq.results import ResultBackend, ResultFailure, ResultMissing, ResultTimeout
+from dramatiq.results import ResultBackend, ResultFailure, ResultMissing, Results, ResultTimeout
 from dramatiq.results.backend import DEFAULT_TIMEOUT
+from dramatiq.results.middleware import DEFAULT_RESULT_TTL
 from dramatiq.results.result import wrap_exception, wrap_result
 from dramatiq.worker import QUEUE_PREFETCH
 
 from trimaran.adapters.broker_arguments import message_options, translate_arguments
 from trimaran.adapters.intake import BrokerPrefetcher
-from trimaran.adapters.payloads import from_body, from_note, not_stored, to_body, to_note
+from trimaran.adapters.payloads import HISTORY_S, from_body, from_note, not_stored, to_body, to_note
 from trimaran.adapters.versions import warn_if_too_old
 from trimaran.client.background import LOOP, in_background
 from trimaran.client.blocking import Client, Queue
 from trimaran.client.credentials import TemporaryKey
-from trimaran.client.errors import DeadLetter, NotFound
+from trimaran.client.declarations import set_command
+from trimaran.client.errors import APIError, DeadLetter, NotFound, Unavailable
 from trimaran.client.messages import AsyncMessage, describe_error
 from trimaran.client.names import sanitize_name
 from trimaran.client.tracebacks import format_traceback
@@ -55,8 +59,8 @@ class TrimaranBroker(Broker):
             Alternatively, set `TRIMARAN_KEY_ID` and `TRIMARAN_TOKEN_FILE` to use a `TemporaryKey`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         middleware: dramatiq middleware. Defaults to dramatiq's standard set.
-        **options: The arguments that dramatiq's Redis and RabbitMQ brokers accept, such as `namespace`. A warning is
-            logged for each argument that has no effect in Trimaran.
+        **options: `namespace`, and those arguments of dramatiq's Redis and RabbitMQ brokers that have an equivalent, or
+            that only tune those brokers. Any other raises `TypeError`.
     """
 
     def __init__(
@@ -73,6 +77,8 @@ class TrimaranBroker(Broker):
         options["dramatiq_dead_message_ttl"] = os.environ.get("dramatiq_dead_message_ttl")  # noqa: SIM112
         urls, self._prefix = translate_arguments(urls, options)
         self.client = Client(urls, key=key, ca=ca)
+        self._predecessors: WeakValueDictionary[str, _Proxy] = WeakValueDictionary()
+        """The steps of pipelines that this process holds, by the id of the message that follows each."""
 
     def queue(self, name: str) -> Queue[Any]:
         """Return the Trimaran queue for a dramatiq queue name."""
@@ -93,20 +99,32 @@ class TrimaranBroker(Broker):
     def enqueue(self, message: Message[Any], *, delay: int | None = None) -> Message[Any]:
         """Send a message, with its `message_id` as the lookup key. `delay` is in milliseconds, up to ten years."""
         self.emit_before("enqueue", message, delay)
-        priority = message.options.get("broker_priority") or 0
-        options = message_options(message.message_id, delay / 1000 if delay else None, priority)
-        queue = self.queue(message.queue_name)
-        body = to_body(message.encode())
         try:
-            queue.send(body, **options)
-        except NotFound:
-            self._declared(message.queue_name).send(body, **options)
+            self._send(message, delay)
+        except Exception as error:
+            # dramatiq only logs that it could not send a retry or a pipeline's next step, and then acks the message
+            # from which that work comes. Keep that message as a dead letter.
+            given: object = message
+            source = given if isinstance(given, _Proxy) else self._predecessors.get(message.message_id)
+            if source is not None:
+                source.stuff_exception(source.last_error or error)
+                source.fail()
+            raise
         self.emit_after("enqueue", message, delay)
         return message
 
+    def _send(self, message: Message[Any], delay: int | None) -> None:
+        priority = message.options.get("broker_priority") or 0
+        options = message_options(message.message_id, delay / 1000 if delay else None, priority)
+        body = to_body(message.encode())
+        try:
+            self.queue(message.queue_name).send(body, **options)
+        except NotFound:
+            self._declared(message.queue_name).send(body, **options)
+
     def consume(self, queue_name: str, prefetch: int = 1, timeout: int = 30_000) -> Consumer:
         """Return a consumer that passes on up to `prefetch` messages at a time, and polls for `timeout` ms."""
-        return _Consumer(self.queue(queue_name), prefetch, timeout)
+        return _Consumer(self.queue(queue_name), prefetch, timeout, self._predecessors)
 
     def flush(self, queue_name: str) -> None:
         """Delete all messages of a queue."""
@@ -152,8 +170,11 @@ class _Consumer(Consumer):
     queue.
     """
 
-    def __init__(self, queue: Queue[Any], prefetch: int, timeout: int) -> None:
+    def __init__(
+        self, queue: Queue[Any], prefetch: int, timeout: int, predecessors: MutableMapping[str, _Proxy]
+    ) -> None:
         self._queue = queue
+        self._predecessors = predecessors
         self._prefetch = prefetch
         self._timeout_s = timeout / 1000
         self._wakeup = Event()
@@ -191,6 +212,8 @@ class _Consumer(Consumer):
                 continue
             proxy.receipt = message.receipt
             proxy.result = None
+            if successor := proxy.options.get("pipe_target"):
+                self._predecessors[successor.get("message_id", "")] = proxy
             self._passed[message.receipt] = message
             return proxy  # type: ignore[no-any-return]
         return None
@@ -277,6 +300,8 @@ class _Consumer(Consumer):
 class TrimaranResults(ResultBackend):
     """A backend for dramatiq's `Results` middleware that stores each result in its message's history.
 
+    A result is kept for its `result_ttl`. With dramatiq's default, it is kept for as long as that history.
+
     Args:
         broker: The broker that delivers the messages.
         **options: Arguments for dramatiq's `ResultBackend`, such as `encoder`.
@@ -285,15 +310,38 @@ class TrimaranResults(ResultBackend):
     def __init__(self, broker: TrimaranBroker, **options: Any) -> None:
         super().__init__(**options)
         self._broker = broker
+        self._checked_ttls: set[tuple[str, int]] = set()
 
     def store_result(self, message: Any, result: Any, ttl: int) -> None:
-        """Attach the result to the message, to be stored by its ack. `ttl` is ignored."""
+        """Attach the result to the message, to be stored by its ack."""
+        if ttl != DEFAULT_RESULT_TTL and (message.queue_name, ttl) not in self._checked_ttls:
+            with suppress(Unavailable):  # The next result tries again.
+                self._extend_history(self._broker.queue(message.queue_name), ttl)
+                self._checked_ttls.add((message.queue_name, ttl))
         try:
             message.result = to_note(self.encoder.encode(wrap_result(result)))
         except Exception as cause:
             error = not_stored(cause)
             log.error("%s: %s", message.actor_name, error)
             message.result = to_note(self.encoder.encode(wrap_exception(error)))
+
+    def _extend_history(self, queue: Queue[Any], ttl: int) -> None:
+        """Make a queue keep its results for at least `ttl` milliseconds."""
+        try:
+            if (queue.info()["settings"]["history_ms"] or 1000 * HISTORY_S) < ttl:
+                queue.create(history=ttl / 1000)
+        except APIError as error:
+            command = set_command(queue.name, {"history_ms": ttl})
+            log.error("the results of %s expire before their result_ttl. Run `%s`. %s", queue.name, command, error)
+
+    def _has_expired(self, message: Message[Any], acked: str) -> bool:
+        """Whether the `result_ttl` of a message has passed. Its queue's history may be longer."""
+        options = dict(message.options)
+        with suppress(ActorNotFound):
+            options = self._broker.get_actor(message.actor_name).options | options
+        defaults = (each.result_ttl for each in self._broker.middleware if isinstance(each, Results))
+        ttl: int = options.get("result_ttl") or next(defaults, DEFAULT_RESULT_TTL)
+        return ttl != DEFAULT_RESULT_TTL and current_millis() > 1000 * datetime.fromisoformat(acked).timestamp() + ttl
 
     def store_exception(self, message: Any, exception: Exception, ttl: int) -> None:
         """Do nothing, because the dead letter's reason records the exception."""
@@ -321,6 +369,8 @@ class TrimaranResults(ResultBackend):
             except TimeoutError:
                 raise (ResultTimeout if block else ResultMissing)(message) from None
             if "note" in status:
+                if (acked := status.get("fate", {}).get("timestamp")) and self._has_expired(message, acked):
+                    raise ResultMissing(message)
                 return self.unwrap_result(self.encoder.decode(from_note(status["note"])))
             final = status.get("fate", {})
             if status["state"] == "dead" or final["event"] != "acked":

@@ -120,3 +120,31 @@ async def test_workflow_upload_is_finished_or_abandoned_only_with_rights_on_all_
 async def test_workflow_above_a_fixed_limit_gets_a_remedy_that_can_be_followed(node, parts, remedy):
     responses = [await ask(node, "POST", PATH, part) for part in parts]
     assert remedy in responses[-1]["remedy"]
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        {"message": {"body": "refund", "attributes": {"a": 1, "b": 2}}},
+        {"message": {"body_base64": "c2hpcA==", "attributes": {"a": 1, "b": 2}}},
+        {"message": {"body": "ship", "attributes": {"a": 1, "b": 3}}},
+        {"message": {"body": "ship", "attributes": {"a": 1, "b": 2}, "delay_ms": 5}},
+        {"message": {"body": "ship", "attributes": {"a": 1, "b": 2}}, "queue": "images"},
+        {"group": 0},
+    ],
+    ids=["body", "bytes", "attribute", "option", "queue", "kind"],
+)
+async def test_workflow_id_is_refused_for_other_content_but_not_for_a_retry(node, other):
+    def ship(**attributes):
+        return {"message": {"body": "ship", "attributes": attributes}}
+
+    head = [{"chain": 2}, STEP]
+    await ask(node, "POST", PATH, {"nodes": head})
+    await ask(node, "POST", PATH, {"first": 2, "nodes": [ship(a=1, b=2)]})
+    for has_ended in (False, True):
+        for part in ({"nodes": [*head, other]}, {"first": 2, "nodes": [other]}):
+            assert (await ask(node, "POST", PATH, part))["type"] == "urn:trimaran:workflow-exists"
+        retry = ship(b=2, a=1, traceparent=f"00-{'1' * 32}-{'2' * 16}-01")
+        assert (await ask(node, "POST", PATH, {"nodes": [*head, retry]}, form=MSGPACK))["uploaded"] == 3
+        assert len(await receipts(node, "jobs")) == (0 if has_ended else 1)
+        await ask(node, "POST", PATH + "/cancel")

@@ -11,8 +11,9 @@ from typing import Any
 
 import dramatiq
 import pytest
+from dramatiq.common import current_millis
 from dramatiq.errors import QueueJoinTimeout
-from dramatiq.results import ResultFailure, ResultTimeout
+from dramatiq.results import ResultFailure, ResultMissing, ResultTimeout
 
 from tests.client.pages import open_shop
 from tests.waiting import eventually_blocking
@@ -22,6 +23,7 @@ from trimaran.dramatiq import TrimaranBroker
 from trimaran.testing import InMemoryCluster, TestClient
 
 TIMEOUT_MS = 10_000
+DAY_S = 24 * 3600
 
 
 @contextmanager
@@ -245,3 +247,44 @@ def test_dramatiq_consumer_can_stop_while_its_first_node_is_frozen():
         eventually_blocking(lambda: next(waiting))
     waiting.close()
     broker.close()
+
+
+def test_dramatiq_retry_that_cannot_be_sent_is_a_dead_letter(broker):
+    queue = broker.queue("default").create(messages_max=1)
+    message = dramatiq.actor(lambda: 1 / 0, actor_name="divide").send()
+    with worker(broker):
+        broker.join("default", timeout=TIMEOUT_MS)
+    assert [(each["key"], each["state"]) for each in queue.peek()] == [(message.message_id, "dead")]
+
+
+@pytest.mark.parametrize("place", ["actor", "message"])
+def test_dramatiq_result_lasts_as_long_as_its_ttl(broker, client, place):
+    week = {"result_ttl": 7 * DAY_S * 1000}
+    actor = dramatiq.actor(lambda: 7, actor_name="report", **(week if place == "actor" else {}))
+    with worker(broker):
+        message = actor.send_with_options(**(week if place == "message" else {}))
+        assert message.get_result(block=True, timeout=TIMEOUT_MS) == 7
+    client.advance_time(6 * DAY_S)
+    assert message.get_result() == 7
+    client.advance_time(2 * DAY_S)
+    with pytest.raises(ResultMissing):
+        message.get_result()
+
+
+def test_dramatiq_result_with_a_short_ttl_expires_before_the_others(broker, monkeypatch):
+    brief = dramatiq.actor(lambda: 7, actor_name="brief", result_ttl=60_000)
+    with worker(broker):
+        messages = brief.send(), broker.get_actor("greet").send("Ann")
+        assert [each.get_result(block=True, timeout=TIMEOUT_MS) for each in messages] == [7, "Ahoy, Ann!"]
+    monkeypatch.setattr("trimaran.dramatiq.current_millis", lambda: current_millis() + 3_600_000)
+    assert messages[1].get_result() == "Ahoy, Ann!"
+    with pytest.raises(ResultMissing):
+        messages[0].get_result()
+
+
+def test_dramatiq_step_whose_successor_cannot_be_sent_is_a_dead_letter(broker):
+    queue, greet = broker.queue("default").create(messages_max=1), broker.get_actor("greet")
+    first, _ = (greet.message("Ann") | greet.message()).run().messages
+    with worker(broker):
+        broker.join("default", timeout=TIMEOUT_MS)
+    assert [(each["key"], each["state"]) for each in queue.peek()] == [(first.message_id, "dead")]

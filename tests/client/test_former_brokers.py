@@ -1,4 +1,4 @@
-"""Settings from the Redis and RabbitMQ brokers of dramatiq and taskiq take effect, or log one warning."""
+"""Settings from the Redis and RabbitMQ brokers of dramatiq and taskiq take effect, or are refused."""
 
 import inspect
 import logging
@@ -28,6 +28,11 @@ TASKIQ_ARGUMENTS = """
     delayed_message_exchange_plugin loop task_queues login ssl_context client_properties reconnect_interval fail_fast
 """
 """The arguments of taskiq-redis 1.2 and taskiq-aio-pika 0.6 that have no effect."""
+CONSEQUENTIAL = """
+    host port parameters client sentinels username password credentials ssl ssl_context dead_message_ttl
+    dead_letter_queue maxlen exchange task_queues additional_streams consumer_group_name
+"""
+"""Without these, tasks would go elsewhere, be less protected, or have another lifetime."""
 both_brokers = pytest.mark.parametrize("kind", [DramatiqBroker, TaskiqBroker], ids=["dramatiq", "taskiq"])
 
 
@@ -50,20 +55,37 @@ def queue_of(broker):
 
 
 @both_brokers
-def test_each_ignored_argument_warns_once_without_its_value(kind, caplog):
+def test_argument_without_an_equivalent_is_refused_unless_it_only_tunes_the_former_broker(kind, caplog):
     if kind is DramatiqBroker:
         names = arguments_of(RedisBroker, RabbitmqBroker, redis.Redis, pika.ConnectionParameters)
     else:
         names = arguments_of(redis.asyncio.Redis, redis.asyncio.RedisCluster, redis.asyncio.BlockingConnectionPool)
         names.update(TASKIQ_ARGUMENTS.split())
     names = sorted(names - {"url", "middleware", "namespace", "db", "virtual_host", "confirm_delivery"})
+    refused = set()
     for name in names:
         caplog.clear()
-        for _ in range(2):
-            kind(URL, **{name: "hunter2"})
-        (warning,) = warnings(caplog)
-        assert f" {name}." in warning
-        assert "hunter2" not in warning
+        try:
+            for _ in range(2):
+                kind(URL, **{name: "hunter2"})
+        except TypeError as error:
+            refused.add(name)
+            text = str(error)
+        else:
+            (text,) = warnings(caplog)
+        assert f" {name}." in text
+        assert "hunter2" not in text
+    assert set(names) & set(CONSEQUENTIAL.split()) <= refused
+    assert not refused & {"heartbeat", "socket_timeout", "max_priority", "max_connections", "delay_queue"}
+
+
+@both_brokers
+@pytest.mark.parametrize(
+    "arguments", [{"url": f"{URL}?password=a"}, {"url": f"{URL}?novel=1"}, {"urls": URL, "url": URL}]
+)
+def test_url_that_would_be_ignored_in_part_is_refused(kind, arguments):
+    with pytest.raises(TypeError, match="password|novel|not both"):
+        kind(**arguments)
 
 
 @both_brokers
@@ -81,7 +103,7 @@ def test_misspelt_argument_is_still_refused(kind):
         ({"virtual_host": "/staging"}, "staging-taskiq"),
         ({"virtualhost": "staging"}, "staging-taskiq"),
         ({"url": f"{URL}?db=2"}, "2-taskiq"),
-        ({"namespace": "dramatiq", "db": 0, "virtual_host": "/", "confirm_delivery": True, "host": None}, "taskiq"),
+        ({"namespace": "dramatiq", "db": 0, "virtual_host": "/", "confirm_delivery": True, "ssl": False}, "taskiq"),
     ],
 )
 def test_environments_get_their_own_queues(kind, arguments, name, caplog):
@@ -92,17 +114,16 @@ def test_environments_get_their_own_queues(kind, arguments, name, caplog):
 @both_brokers
 @pytest.mark.parametrize("join", [list, ";".join, ",".join], ids=["list", "semicolon", "comma"])
 def test_url_parts_of_a_former_broker_warn(kind, join, caplog):
-    broker = kind(url=join([f"{URL}/0?heartbeat=5", f"{URL}/proxy?heartbeat=5&novel=1", "http://a:b;c@127.0.0.1:1"]))
+    broker = kind(url=join([f"{URL}/0?heartbeat=5", f"{URL}/proxy?heartbeat=5", "http://a:b;c@127.0.0.1:1"]))
     assert queue_of(broker).client.nodes.urls == [f"{URL}/0", f"{URL}/proxy", "http://a:b;c@127.0.0.1:1"]
-    for warning, word in zip(warnings(caplog), ["namespace=", "heartbeat", "novel"], strict=True):
+    for warning, word in zip(warnings(caplog), ["namespace=", "heartbeat"], strict=True):
         assert word in warning
 
 
-def test_dramatiq_variable_for_dead_letters_warns(monkeypatch, caplog):
+def test_dramatiq_variable_for_dead_letters_is_refused(monkeypatch):
     monkeypatch.setenv("dramatiq_dead_message_ttl", "1000")
-    DramatiqBroker(URL)
-    (warning,) = warnings(caplog)
-    assert "retention" in warning
+    with pytest.raises(TypeError, match="retention"):
+        DramatiqBroker(URL)
 
 
 def test_dramatiq_accepts_past_delays_and_any_priority(trimaran_client, caplog):
@@ -130,18 +151,20 @@ def test_dramatiq_expected_exception_logs_no_warning(trimaran_client, caplog):
     broker.close()
 
 
-async def test_taskiq_labels_do_not_raise_or_move_a_task_by_default(caplog):
+async def test_taskiq_label_selects_the_queue_and_a_new_queue_is_reported(caplog):
     async with InMemoryCluster() as client:
         broker = TaskiqBroker(client.url)
+        await client.queue("served").create()
         task = broker.register_task(lambda: None, "task")
-        for queue, priority in [("gpu", 255), ("gpu", 10), ("taskiq", -1)]:
+        for queue, priority in [("gpu", 255), ("gpu", 10), ("taskiq", -1), ("served", 1)]:
             await task.kicker().with_labels(queue_name=queue, priority=priority, delay=-0.5).kiq()
-        found = [(each["state"], each.get("priority", 0)) for each in await broker.queue.peek()]
+        for name, priorities in {"gpu": [9, 9], "taskiq": [0], "served": [1]}.items():
+            found = [(each["state"], each.get("priority", 0)) for each in await client.queue(name).peek()]
+            assert found == [("ready", priority) for priority in priorities]
         await broker.shutdown()
-    assert found == [("ready", 9), ("ready", 9), ("ready", 0)]
     priority, label = warnings(caplog)
     assert "0 to 9" in priority
-    assert "other_queues=['gpu']" in label
+    assert "queue='gpu'" in label
 
 
 @pytest.mark.parametrize("ack_type", ["when_saved", "when_received"])
@@ -151,7 +174,7 @@ async def test_taskiq_task_for_another_queue_returns_its_result_and_progress(ack
         return 7
 
     async with InMemoryCluster() as client:
-        sender = TaskiqBroker(client.url, other_queues=["idle", "gpu.large"], namespace="staging")
+        sender = TaskiqBroker(client.url, namespace="staging")
         gpu = TaskiqBroker(client.url, queue_name="gpu.large", namespace="staging")
         gpu.register_task(render, "render", ack_type=ack_type)
         task = await sender.register_task(render, "render", queue_name="gpu.large", ack_type=ack_type).kiq()
@@ -159,16 +182,19 @@ async def test_taskiq_task_for_another_queue_returns_its_result_and_progress(ack
         async with test_taskiq.worker(gpu):
             assert (await task.wait_result(test_taskiq.POLL_S, WAIT_TIMEOUT_S)).return_value == 7
         assert (await task.get_progress() is not None) == (ack_type == "when_saved")
-        await sender.shutdown()
+        reader, stranger = (TaskiqBroker(client.url, namespace=name) for name in ("staging", ""))
+        assert (await reader.result_backend.get_result(task.task_id)).return_value == 7
+        assert not await stranger.result_backend.is_result_ready(task.task_id)
+        for broker in (sender, reader, stranger):
+            await broker.shutdown()
 
 
 async def test_taskiq_arguments_with_an_equivalent_take_effect(caplog):
     async with InMemoryCluster() as client:
         results = InmemoryResultBackend()
+        await client.queue("gpu").create()
         labels = {"label_for_routing": "to", "label_for_priority": "rank"}
-        broker = TaskiqBroker(
-            client.url, other_queues="gpu", result_backend=results, task_id_generator=lambda: "id", **labels
-        )
+        broker = TaskiqBroker(client.url, result_backend=results, task_id_generator=lambda: "id", **labels)
         await broker.register_task(lambda: None, "task", to="gpu", rank=3).kiq()
         assert [(each["key"], each["priority"]) for each in await client.queue("gpu").peek()] == [("id", 3)]
         assert broker.result_backend is results

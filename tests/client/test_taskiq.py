@@ -215,3 +215,14 @@ async def test_taskiq_progress_is_readable_during_and_after_the_task(client, ack
         assert (await task.wait_result(check_interval=POLL_S)).return_value == "done"
         assert dict(await task.get_progress()) == {"state": "MOORED", "meta": 50}
         assert await broker.result_backend.get_progress("unknown") is None
+
+
+async def test_taskiq_task_that_the_worker_lacks_is_kept_and_fails_its_caller(client):
+    sender, broker = TrimaranBroker(client.url), TrimaranBroker(client.url)
+    task = await sender.register_task(lambda: None, "new").kiq()
+    await sender.queue.send("not a task")
+    async with worker(broker):
+        with pytest.raises(TaskFailed, match="no task new"):
+            (await task.wait_result(POLL_S, timeout=10)).raise_for_error()
+        assert (await sender.queue.wait_for(2, timeout=10))["state"] == "dead"
+    await sender.shutdown()

@@ -8,6 +8,8 @@ from trimaran.client.messages import NOTE_BYTES_MAX, BaseMessage
 
 BASE64 = "base64:"
 """The prefix of a note that holds binary data. JSON never starts with it."""
+HISTORY_S = 24 * 3600
+"""How long a queue without the setting `history_ms` keeps a result."""
 
 
 class ResultNotStored(ValueError):
