@@ -128,6 +128,13 @@ SENDERS_LEVEL = 13
 UNLIMITED_RETENTION_LEVEL = 13
 """A `retention_ms` of 0 keeps messages until they are acked. It is the default (`storage.settings`)."""
 
+SCHEDULE_RETRIES_LEVEL = 13
+"""A schedule's run that is refused stays due, and is tried again (`storage.rules.schedules`)."""
+SCHEDULE_DEDUP_LEVEL = 13
+"""Each run of a schedule has its own dedup id, and a duplicate counts as skipped (`storage.rules.schedules`)."""
+SELECTIVE_REDRIVE_LEVEL = 13
+"""A redrive can leave ordinary messages alone, and count the messages that it skips (`storage.rules.redrive`)."""
+
 # --- the level record -------------------------------------------------------------------------------------------------
 
 

@@ -44,6 +44,7 @@ from trimaran.storage.operations.redrive import (
     PreviewRedrive,
     RedriveTask,
     RetryDeadLetter,
+    SelectiveRedrivePreview,
     StartRedrive,
     TaskGroups,
 )
@@ -51,6 +52,7 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.queries.redrive import joined
 from trimaran.storage.records import Redrive, RedriveFilter
+from trimaran.storage.records.tasks import Selection, SelectiveRedrive
 from trimaran.storage.rights import Right
 from trimaran.storage.settings import QUEUE_NAME, Rate, rate_out_of_range
 
@@ -72,6 +74,13 @@ _LastId = Annotated[
     int,
     msgspec.Meta(ge=0, le=MESSAGE_ID_MAX),
     describe("The highest id to move. Use the `after` of a dry run to exclude messages that arrived since."),
+]
+_Skipped = Annotated[
+    Count,
+    describe(
+        "Matching messages that stay because they are not dead letters, or the key may not send to their source queue. "
+        "A message that is too complex for the filter counts too."
+    ),
 ]
 
 
@@ -99,6 +108,7 @@ class RedriveIn(UndoIn):
     dry_run: Annotated[bool, describe("Count the messages that would be moved, and move nothing.")] = False
     after: Annotated[int, describe("Continue an incomplete dry run after this id.", minimum=0)] = 0
     last_id: _LastId | None = None
+    include_ready: Annotated[bool, describe("With `to`: also move ready messages that are not dead letters.")] = False
 
 
 class RetriedOut(msgspec.Struct):
@@ -129,6 +139,7 @@ class RedriveOut(msgspec.Struct, kw_only=True):
     looked: Annotated[Count, describe("Messages scanned so far.")]
     moved: Count
     held: Annotated[Count, describe("Matching messages that were skipped because they were leased.")]
+    skipped: _Skipped | UnsetType = UNSET
     started: Time
     ended: Time | UnsetType = UNSET
     undoes: Id | UnsetType = UNSET
@@ -154,6 +165,7 @@ class PreviewOut(msgspec.Struct):
     destinations: dict[str, Count]
     complete: bool
     after: Count
+    skipped: _Skipped | UnsetType = UNSET
 
 
 class DeadGroupOut(msgspec.Struct):
@@ -228,6 +240,8 @@ def _task(task: RedriveTask) -> RedriveOut:
         held=redrive.held,
         started=timestamp(redrive.started_ms),
     )
+    if isinstance(redrive, SelectiveRedrive):
+        out.skipped = redrive.skipped
     if redrive.ended_ms:
         out.ended = timestamp(redrive.ended_ms)
     if redrive.undoes:
@@ -266,6 +280,9 @@ async def start_redrive(request: web.Request) -> web.Response:
     params = await read_either(request, RedriveIn, RedriveIn)
     if params.to is not None and not QUEUE_NAME.fullmatch(params.to):
         raise invalid("$.to", "not a valid queue name", "Name a queue, or omit it to use each message's source.", 80)
+    if params.include_ready and params.to is None:
+        raise invalid("$.include_ready", "needs a destination", "Name one in `to`, or omit it.")
+    selection: Selection = "with_ready" if params.include_ready else "dead_letters"
     wanted = _filter(request, params.filter)
     rate = _checked_rate(params.rate)
     if params.dry_run:
@@ -276,27 +293,32 @@ async def start_redrive(request: web.Request) -> web.Response:
             raise invalid(
                 "$.after", f"from 0 to {MESSAGE_ID_MAX} is allowed", "Use the value from the previous response."
             )
-        return await _preview(request, PreviewRedrive(queue, params.to or "", wanted, params.after))
+        return await _preview(
+            request, PreviewRedrive(queue, params.to or "", wanted, params.after, selection=selection)
+        )
     if params.after:
         raise invalid("$.after", "is only valid in a dry run", "Omit it, or set dry_run.")
-    start = StartRedrive(queue, params.to or "", wanted, rate, last_id=params.last_id)
+    start = StartRedrive(queue, params.to or "", wanted, rate, last_id=params.last_id, selection=selection)
     started = (await submit(request, start, as_problem=_problem)).outcome
     return respond(request, _task(started), 201)
 
 
 async def _preview(request: web.Request, wanted: PreviewRedrive) -> web.Response:
     looked = held = 0
+    skipped: int | UnsetType = UNSET
     destinations: Counter[str] = Counter()
     for _ in range(SCANS_MAX):
         found = (await submit(request, wanted)).outcome
         looked += found.looked
         held += found.held
+        if isinstance(found, SelectiveRedrivePreview):
+            skipped = (skipped or 0) + found.skipped
         destinations.update(found.destinations)
         if found.complete:
             break
         wanted = msgspec.structs.replace(wanted, after=found.upto)
     counts = dict(sorted(destinations.items()))
-    return respond(request, PreviewOut(True, looked, held, counts, found.complete, found.upto))
+    return respond(request, PreviewOut(True, looked, held, counts, found.complete, found.upto, skipped))
 
 
 async def retry_dead_letter(request: web.Request) -> web.Response:
@@ -393,7 +415,7 @@ _GROUP = {
     "first_given_up": AT,
     "last_given_up": AT,
 }
-_PREVIEW = {"dry_run": True, "looked": 1, "held": 0, "destinations": {"trips": 1}, **_COMPLETE}
+_PREVIEW = {"dry_run": True, "looked": 1, "held": 0, "skipped": 0, "destinations": {"trips": 1}, **_COMPLETE}
 _RUNNING = {
     "task": 3,
     "queue": "dead",
@@ -402,6 +424,7 @@ _RUNNING = {
     "looked": 0,
     "moved": 0,
     "held": 0,
+    "skipped": 0,
     "started": AT,
     "to": None,
     "filter": _NO_WIND,

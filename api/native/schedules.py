@@ -131,9 +131,9 @@ class ScheduleOut(TypedDict):
     catch_up: _CatchUp
     paused: bool
     created: Time
-    next: Annotated[list[Time], describe("The next occurrences; empty while paused.")]
+    next: Annotated[list[Time], describe("The next occurrences to send; empty while paused.")]
     sent: Count
-    skipped: Annotated[Count, describe("Occurrences skipped because the previous message was still in the queue.")]
+    skipped: Annotated[Count, describe("Occurrences skipped because of `overlap`, or as duplicates.")]
     changed: NotRequired[Time]
     last: NotRequired[LastOut]
     last_skipped: NotRequired[Time]

@@ -275,6 +275,7 @@ class RedriveOut(TypedDict):
     looked: int
     moved: int
     held: int
+    skipped: NotRequired[int]
     started: str
     ended: NotRequired[str]
     undoes: NotRequired[int]
@@ -292,6 +293,7 @@ class PreviewOut(TypedDict):
     destinations: dict[str, int]
     complete: bool
     after: int
+    skipped: NotRequired[int]
 
 
 class RedrivesOut(TypedDict):

@@ -4,7 +4,8 @@ A proposal takes effect only if the schedule has not changed since the leader re
 stale or repeated proposal is therefore harmless.
 
 A run counts as *missed* if it is overdue by more than a minute (`SCHEDULE_LATE_MS`), or if it was due while the
-schedule was paused. The schedule's `catch_up` setting decides whether missed runs are made up.
+schedule was paused. The schedule's `catch_up` setting decides whether missed runs are made up. A run that has been
+refused, for example by a full queue, does not count as missed before the following run is due.
 
 When the wall clocks are set back, some dates occur twice, but a run that has already happened is not repeated. When the
 clocks are later corrected, they jump forward over many fire times. A fire time that is jumped over does not count as
@@ -35,6 +36,7 @@ from trimaran.storage.operations.schedules import FireSchedule
 from trimaran.storage.options import Plan
 from trimaran.storage.queries.schedules import due_schedules, next_alarm_ms
 from trimaran.storage.records import NEVER, Schedule, TrackedSchedule
+from trimaran.storage.records.tasks import RetryingSchedule
 from trimaran.storage.rules.schedules import publish_of
 
 _STEPS_MAX = 64
@@ -85,10 +87,10 @@ class Occurrences:
             operation, steps = occurrence(schedule, date_ms, cause, calendar)
             steps_left -= steps
             block = b""
-            if operation.occurrence_ms:
+            if operation.occurrence_ms and not operation.error:
                 block = encode_block([(schedule.plan.body, schedule.plan.properties)])
                 bytes_left -= len(block)
-            if operation.occurrence_ms and schedule.plan.topic and not operation.error:
+            if block and schedule.plan.topic:
                 self._routing.add(schedule.name)
                 self._matching.add(f"publish {schedule.plan.topic}", self._route(schedule, operation, block))
             else:
@@ -112,7 +114,7 @@ class Occurrences:
 
 
 def occurrence(
-    schedule: TrackedSchedule, now_ms: int, cause: str = "", calendar: Calendar | None = None
+    schedule: RetryingSchedule, now_ms: int, cause: str = "", calendar: Calendar | None = None
 ) -> tuple[FireSchedule, int]:
     """Build the operation that handles a schedule which is due at the wall-clock time `now_ms`.
 
@@ -127,8 +129,8 @@ def occurrence(
     except ScheduleError as error:
         # The node that accepted the schedule may have other time zones or another parser.
         reason = (
-            f"the leader cannot parse this schedule ({error}): upgrade Trimaran and tzdata on every node, and then "
-            "delete the schedule and create it again"
+            f"the leader cannot parse this schedule ({error}): upgrade Trimaran and tzdata on every node. If the "
+            "error then stays, delete the schedule and create it again"
         )
         return FireSchedule(schedule.name, schedule.version, due_ms, next_ms=NEVER, error=reason), 1
 
@@ -146,6 +148,10 @@ def occurrence(
     missed_until_ms = max(now_ms - SCHEDULE_LATE_MS, schedule.resumed_ms)
     if due_ms > missed_until_ms:  # the run is on time
         return send(due_ms, next_after_ms=due_ms, is_missed=False), 1
+    if schedule.retry_ms and due_ms > schedule.resumed_ms:
+        retry = send(due_ms, next_after_ms=due_ms, is_missed=False)
+        if retry.next_ms == NEVER or retry.next_ms > now_ms:
+            return retry, 1
     settled_until_ms = _settled_until_ms(schedule, now_ms, calendar or Calendar())
     if due_ms <= settled_until_ms:
         # The run lies before the schedule's start, or is no later than a run that has already happened. It looks missed

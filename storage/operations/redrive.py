@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import re
+from typing import Self
 
 import msgspec
 
 from trimaran.storage.instants import Instant
+from trimaran.storage.levels import LEVEL_MIN, SELECTIVE_REDRIVE_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.traits import Scope, Traits, fixed_cost, leader_traits, management_traits
 from trimaran.storage.records import Redrive, RedriveFilter
+from trimaran.storage.records.tasks import Selection, SelectiveRedrive
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QUEUE_NAME, Rate, rate_out_of_range
 
@@ -40,6 +43,14 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
     """
     last_id: int | None = None
     """Only messages with ids up to this one."""
+    selection: Selection = "all"
+
+    @property
+    def level_required_by_values(self) -> int:
+        return LEVEL_MIN if self.selection == "all" else SELECTIVE_REDRIVE_LEVEL
+
+    def without_optional_values(self) -> Self:
+        return msgspec.structs.replace(self, selection="all") if self.selection == "dead_letters" else self
 
     @property
     def is_valid(self) -> bool:
@@ -119,6 +130,12 @@ class StepRedrive(Command[Done], frozen=True, tag=25):
     """How many of the scanned messages matched but were leased."""
     cause: str = ""
     """If set, the task cannot continue, and this is the refusal code."""
+    skipped: int = 0
+    """As in `SelectiveRedrive`; 0 for any other task."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return SELECTIVE_REDRIVE_LEVEL if self.skipped else LEVEL_MIN
 
 
 class GetRedrive(Returns["RedriveTask"], frozen=True, tag=47):
@@ -149,6 +166,14 @@ class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=49):
     after: int = 0
     """Only ids above this one."""
     patterns: list[str] = []
+    selection: Selection = "all"
+
+    @property
+    def level_required_by_values(self) -> int:
+        return LEVEL_MIN if self.selection == "all" else SELECTIVE_REDRIVE_LEVEL
+
+    def without_optional_values(self) -> Self:
+        return msgspec.structs.replace(self, selection="all") if self.selection == "dead_letters" else self
 
     @property
     def patterns_right(self) -> Right:
@@ -188,6 +213,19 @@ class RedriveTask(msgspec.Struct, array_like=True, frozen=True, tag=16):
     redrive: Redrive
 
 
+class SelectiveRedriveTask(RedriveTask, frozen=True, tag=52):
+    """A `RedriveTask` whose `selection` is not `all`."""
+
+    redrive: SelectiveRedrive
+
+
+def task_of(queue: str, redrive: Redrive) -> RedriveTask:
+    """Return the outcome that reports a task."""
+    if isinstance(redrive, SelectiveRedrive):
+        return SelectiveRedriveTask(queue, redrive)
+    return RedriveTask(queue, redrive)
+
+
 class Retried(msgspec.Struct, array_like=True, frozen=True, tag=117):
     """The queue that a retried dead letter is in now, and its id there."""
 
@@ -198,7 +236,7 @@ class Retried(msgspec.Struct, array_like=True, frozen=True, tag=117):
 class RedriveTasks(msgspec.Struct, array_like=True, frozen=True, tag=48):
     """Tasks of a queue, the newest first."""
 
-    tasks: list[RedriveTask]
+    tasks: list[RedriveTask | SelectiveRedriveTask]
 
 
 class RedrivePreview(msgspec.Struct, array_like=True, frozen=True, tag=49):
@@ -214,6 +252,13 @@ class RedrivePreview(msgspec.Struct, array_like=True, frozen=True, tag=49):
     """The last id that was scanned."""
     complete: bool
     """Whether the scan reached the end of the queue."""
+
+
+class SelectiveRedrivePreview(RedrivePreview, frozen=True, tag=53):
+    """The outcome of a `PreviewRedrive` whose `selection` is not `all`."""
+
+    skipped: int
+    """As in `SelectiveRedrive`."""
 
 
 class DeadLetterGroup(msgspec.Struct, array_like=True, frozen=True):
@@ -248,4 +293,13 @@ class TaskGroups(DeadLetterGroups, frozen=True, tag=168):
 
 RedriveOperation = StartRedrive | CancelRedrive | RetryDeadLetter
 RedriveQuery = GetRedrive | ListRedrives | PreviewRedrive | GroupDeadLetters | GroupByTask
-RedriveOutcome = RedriveTask | RedriveTasks | RedrivePreview | DeadLetterGroups | TaskGroups | Retried
+RedriveOutcome = (
+    RedriveTask
+    | SelectiveRedriveTask
+    | RedriveTasks
+    | RedrivePreview
+    | SelectiveRedrivePreview
+    | DeadLetterGroups
+    | TaskGroups
+    | Retried
+)

@@ -7,8 +7,8 @@ task's next step and then proposes it, so filters are matched once, on one repli
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from functools import lru_cache
+from collections.abc import Callable, Iterator
+from functools import lru_cache, partial
 from itertools import accumulate
 
 from trimaran.storage import keys, records
@@ -33,16 +33,17 @@ from trimaran.storage.operations.redrive import (
     PreviewRedrive,
     RedrivePreview,
     RedriveQuery,
-    RedriveTask,
     RedriveTasks,
+    SelectiveRedrivePreview,
     StepRedrive,
     TaskGroups,
+    task_of,
 )
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, REDRIVE_FILTER, REDRIVE_NOT_FOUND, Refused
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.queries.task_names import task_name
-from trimaran.storage.records import DEAD, Chunk, DeadLetterInfo, Queue, Redrive, RedriveFilter, Segment
-from trimaran.storage.rules.redrive import destination, is_dead_letter, is_undoable
+from trimaran.storage.records import Chunk, DeadLetterInfo, Queue, Redrive, RedriveFilter, Segment
+from trimaran.storage.rules.redrive import destination, is_dead_letter, is_undoable, selection_of, widened
 from trimaran.storage.work import rates, tracebacks
 from trimaran.storage.work.segments import message_sizes
 
@@ -65,10 +66,10 @@ def answer(state: State, query: RedriveQuery, budget: Budget | None = None) -> O
             found = state.get(keys.redrive_key(queue.number, query.task)) if 0 <= query.task < ID_END else None
             if found is None:
                 return Refused(REDRIVE_NOT_FOUND)
-            return RedriveTask(queue.name, records.decode_redrive(found))
+            return task_of(queue.name, records.decode_redrive(found))
         case ListRedrives():
             known = [records.decode_redrive(value) for _, value in state.scan(keys.redrive_prefix(queue.number))]
-            return RedriveTasks([RedriveTask(queue.name, each) for each in reversed(known)])
+            return RedriveTasks([task_of(queue.name, each) for each in reversed(known)])
         case PreviewRedrive():
             return _preview(state, queue, query, budget or Budget())
         case GroupDeadLetters() | GroupByTask():
@@ -96,15 +97,18 @@ class DeadLetterFilter:
         filter gets None as `task`, the result is provisionally True. `matches_content` later reads the body, and calls
         this method again with the task name.
         """
-        if self._dead is None or (self._needs_task and task is None):
-            return True
         dead = None if segment.redriven else segment.dead
+        if self._dead is None or (self._needs_task and task is None and dead is not None):
+            return True
         verdict = self._dead.evaluate({} if dead is None else {**dead_fields(calendar.convert(dead)), "task": task})
         budget.spend(verdict.steps)
         return verdict.matched
 
-    def matches_content(self, part: StoredMessage, segment: Segment, calendar: Calendar, budget: Budget) -> bool:
-        """Whether a message matches the parts of the filter that need its content: task, attributes and body."""
+    def matches_content(self, part: StoredMessage, segment: Segment, calendar: Calendar, budget: Budget) -> bool | None:
+        """Whether a message matches the parts of the filter that need its content: task, attributes and body.
+
+        None means that the message is too complex for the filter to decide.
+        """
         if self._needs_task:
             budget.spend(len(part.data) // READ_BYTES)
             if not self.matches_details(segment, calendar, budget, task_name(part.body)):
@@ -113,7 +117,7 @@ class DeadLetterFilter:
             verdict = each.evaluate(each.fields(part))
             budget.spend(verdict.steps + len(part.data) // READ_BYTES)
             if not verdict.matched:
-                return False
+                return None if verdict.timed_out else False
         return True
 
 
@@ -145,7 +149,8 @@ class _Scan:
     """One bounded scan of a queue's messages with ids above `after` and below `until_id`, in order.
 
     `choose` returns the destination of a segment's messages, or an empty string to skip them. Afterwards, `runs` and
-    `destinations` describe up to `messages_max` messages to move.
+    `destinations` describe up to `messages_max` messages to move. With `counts_skipped`, `skipped` is the
+    number of messages without a destination that match the filter, and of those that the filter cannot decide.
     """
 
     def __init__(
@@ -158,7 +163,10 @@ class _Scan:
         choose: Callable[[Segment], str],
         messages_max: int,
         budget: Budget,
+        *,
+        counts_skipped: bool = False,
     ) -> None:
+        self._counts_skipped = counts_skipped
         self._state = state
         self._calendar = read_calendar(state)
         self._wanted = wanted
@@ -170,6 +178,7 @@ class _Scan:
         self.upto = after
         self.looked = 0
         self.held = 0
+        self.skipped = 0
         self.complete = self._scan_segments(queue, until_id, choose)
         if self.complete:
             self.upto = max(after, until_id - 1)
@@ -186,7 +195,9 @@ class _Scan:
                 return False
             segments_left -= 1
             name = choose(segment)
-            if not name or not self._wanted.matches_details(segment, self._calendar, self._budget):
+            if not (name or self._counts_skipped) or not self._wanted.matches_details(
+                segment, self._calendar, self._budget
+            ):
                 self._advance(chunk_id + end - 1, end - first)
             elif not self._inspect(chunk_id, chunk, segment, first, end, name):
                 return False
@@ -199,7 +210,7 @@ class _Scan:
     def _inspect(self, chunk_id: int, chunk: Chunk, segment: Segment, first: int, end: int, name: str) -> bool:
         """Match the attributes and bodies of a selected segment. Returns whether it was scanned to its end."""
         if not self._wanted.reads:
-            taken = end - first if segment.token > 0 else min(end - first, self._left)
+            taken = end - first if segment.token > 0 or not name else min(end - first, self._left)
             self._found(chunk_id + first, taken, segment, name)
             self._advance(chunk_id + first + taken - 1, taken)
             return taken == end - first
@@ -212,12 +223,18 @@ class _Scan:
             if not self._left or (is_enough and self.looked):
                 return False
             self._bytes_left -= sizes[position]
-            if self._wanted.matches_content(part, segment, self._calendar, self._budget):
+            matches = self._wanted.matches_content(part, segment, self._calendar, self._budget)
+            if matches:
                 self._found(chunk_id + first + position, 1, segment, name)
+            elif matches is None and self._counts_skipped:
+                self.skipped += 1
             self._advance(chunk_id + first + position, 1)
         return end - first == len(sizes)
 
     def _found(self, message_id: int, count: int, segment: Segment, name: str) -> None:
+        if not name:
+            self.skipped += count
+            return
         if segment.token > 0:
             self.held += count
             return
@@ -229,24 +246,17 @@ class _Scan:
         self.runs.append((message_id, count))
 
 
-def _chooser(queue: Queue, to: str, patterns: Sequence[str]) -> Callable[[Segment], str]:
-    """Return a function that gives the destination of a segment of `queue`, or an empty string to skip it."""
-
-    def choose(segment: Segment) -> str:
-        name = destination(to, segment, patterns)
-        return "" if name == queue.name and segment.due_ms != DEAD else name
-
-    return choose
-
-
 def _preview(state: State, queue: Queue, query: PreviewRedrive, budget: Budget) -> Outcome:
     try:
         wanted = compiled_filter(query.filter)
     except FilterError:
         return Refused(REDRIVE_FILTER)
-    choose = _chooser(queue, query.to, query.patterns)
-    scan = _Scan(state, queue, query.after, queue.next_id, wanted, choose, ID_END, budget)
-    return RedrivePreview(scan.looked, scan.held, dict(sorted(scan.destinations.items())), scan.upto, scan.complete)
+    selection = widened(query.selection, queue, find_queue(state, query.to) if query.to else None)
+    choose = partial(destination, queue, to=query.to, patterns=query.patterns, selection=selection)
+    is_selective = selection != "all"
+    scan = _Scan(state, queue, query.after, queue.next_id, wanted, choose, ID_END, budget, counts_skipped=is_selective)
+    found = scan.looked, scan.held, dict(sorted(scan.destinations.items())), scan.upto, scan.complete
+    return SelectiveRedrivePreview(*found, scan.skipped) if is_selective else RedrivePreview(*found)
 
 
 # --- steps that the leader proposes -----------------------------------------------------------------------------------
@@ -276,10 +286,23 @@ def next_step(state: State, now_ms: int, budget: Budget) -> StepRedrive | None:
     except FilterError:
         # A gateway has accepted this filter, so that gateway must run another release.
         return StepRedrive(number, task, redrive.step, [], redrive.after, cause=REDRIVE_FILTER)
-    choose = _chooser(queue, redrive.to, redrive.patterns)
+    selection = selection_of(redrive)
+    choose = partial(destination, queue, to=redrive.to, patterns=redrive.patterns, selection=selection)
     messages_max = tracebacks.movable(state, number, messages_max)
-    scan = _Scan(state, queue, redrive.after, redrive.until_id, wanted, choose, messages_max, budget)
-    return StepRedrive(number, task, redrive.step, scan.runs, scan.upto, 0, scan.looked, scan.held)
+    scan = _Scan(
+        state,
+        queue,
+        redrive.after,
+        redrive.until_id,
+        wanted,
+        choose,
+        messages_max,
+        budget,
+        counts_skipped=selection != "all",
+    )
+    return StepRedrive(
+        number, task, redrive.step, scan.runs, scan.upto, 0, scan.looked, scan.held, skipped=scan.skipped
+    )
 
 
 def _next_undo(state: State, number: int, redrive: Redrive, messages_max: int, budget: Budget) -> StepRedrive:

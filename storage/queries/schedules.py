@@ -10,7 +10,8 @@ from trimaran.storage.limits import RECEIVE_BYTES_MAX
 from trimaran.storage.operations.refusals import SCHEDULE_NOT_FOUND, Refused
 from trimaran.storage.operations.schedules import GetSchedule, ListSchedules, ScheduleInfo, ScheduleList
 from trimaran.storage.placement import listed
-from trimaran.storage.records import Schedule, TrackedSchedule
+from trimaran.storage.records import Schedule
+from trimaran.storage.records.tasks import RetryingSchedule
 from trimaran.storage.roles import SCHEDULES
 
 
@@ -34,7 +35,7 @@ def next_alarm_ms(state: State) -> int | None:
     return None if found is None else keys.read_alarm(found[0])[0]
 
 
-def due_schedules(state: State, now_ms: int, but: Container[str] = ()) -> Iterator[TrackedSchedule]:
+def due_schedules(state: State, now_ms: int, but: Container[str] = ()) -> Iterator[RetryingSchedule]:
     """Yield the due schedules, earliest first, except those named in `but`. Do not write to the state meanwhile."""
     for key, _ in state.scan(keys.ALARMS):
         due_ms, name = keys.read_alarm(key)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 from trimaran.storage.instants import Instant
@@ -67,6 +69,18 @@ class TrackedSchedule(Schedule):
         return [(self.last_ms, self.last_ms + 1)] if self.last_ms else []
 
 
+class RetryingSchedule(TrackedSchedule):
+    """A `TrackedSchedule` whose next run has been refused, stored from cluster level 13 on."""
+
+    retry_ms: int = 0
+    """When the leader tries the run again, in calendar time. If 0, the record is stored as a `TrackedSchedule`."""
+
+    @property
+    def alarm_ms(self) -> int:
+        """When the leader next handles the schedule."""
+        return self.retry_ms or self.next_ms
+
+
 class RedriveFilter(msgspec.Struct, array_like=True, frozen=True):
     """JSON filters that select dead letters (`storage.filters.filter`). All must match; an empty one matches
     anything.
@@ -126,6 +140,26 @@ class Redrive(msgspec.Struct, array_like=True):
     """Patterns for the queues that the task's creator may move messages to."""
 
 
+Selection = Literal["all", "dead_letters", "with_ready"]
+"""The messages that a redrive with a destination may move. `with_ready` adds the ready messages to the dead letters."""
+
+
+class SelectiveRedrive(Redrive):
+    """A `Redrive` that leaves ordinary messages alone, and counts what it skips. It needs cluster level 13."""
+
+    selection: Selection = "all"
+    """A task that selects `all` is stored as a `Redrive`."""
+    skipped: int = 0
+    """The number of messages that matched but had no destination, or that were too complex for the filter."""
+
+
 decode_schedule = msgspec.msgpack.Decoder(Schedule).decode
-decode_tracked_schedule = msgspec.msgpack.Decoder(TrackedSchedule).decode
-decode_redrive = msgspec.msgpack.Decoder(Redrive).decode
+decode_tracked_schedule = msgspec.msgpack.Decoder(RetryingSchedule).decode
+_decode_redrive = msgspec.msgpack.Decoder(Redrive).decode
+_decode_selective_redrive = msgspec.msgpack.Decoder(SelectiveRedrive).decode
+
+
+def decode_redrive(record: bytes) -> Redrive:
+    """Decode a task as the class that it was stored as."""
+    redrive = _decode_selective_redrive(record)
+    return _decode_redrive(record) if redrive.selection == "all" else redrive

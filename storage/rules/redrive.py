@@ -18,17 +18,18 @@ from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.levels import LIFETIMES_LEVEL
 from trimaran.storage.limits import REDRIVE_STEP_MS, REDRIVE_TARGETS_MAX, REDRIVES_MAX
+from trimaran.storage.lookup import state_of
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.redrive import (
     EVERY_LETTER,
     CancelRedrive,
     RedriveOperation,
-    RedriveTask,
     Retried,
     RetryDeadLetter,
     StartRedrive,
     StepRedrive,
+    task_of,
 )
 from trimaran.storage.operations.refusals import (
     MESSAGE_LEASED,
@@ -47,6 +48,7 @@ from trimaran.storage.operations.refusals import (
     Refused,
 )
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Moved, Queue, Redrive, Segment
+from trimaran.storage.records.tasks import Selection, SelectiveRedrive
 from trimaran.storage.roles import admits
 from trimaran.storage.rules.dead_letters import move
 from trimaran.storage.rules.links import reachable_queue
@@ -122,8 +124,11 @@ def start_redrive(work: UnitOfWork, operation: StartRedrive) -> Outcome:
         targets=targets,
         patterns=operation.patterns,
     )
+    if operation.selection != "all":
+        selection = widened(operation.selection, queue, work.queue(to) if to else None)
+        redrive = SelectiveRedrive(**msgspec.structs.asdict(redrive), selection=selection)
     _schedule_step(work, queue.number, redrive, work.now_ms)
-    return RedriveTask(queue.name, redrive)
+    return task_of(queue.name, redrive)
 
 
 def cancel_redrive(work: UnitOfWork, operation: CancelRedrive) -> Outcome:
@@ -137,7 +142,7 @@ def cancel_redrive(work: UnitOfWork, operation: CancelRedrive) -> Outcome:
     redrive = records.decode_redrive(found)
     if redrive.state == RUNNING:
         _end(work, queue.number, redrive, CANCELLED)
-    return RedriveTask(queue.name, redrive)
+    return task_of(queue.name, redrive)
 
 
 def retry_dead_letter(work: UnitOfWork, operation: RetryDeadLetter) -> Outcome:
@@ -153,7 +158,7 @@ def retry_dead_letter(work: UnitOfWork, operation: RetryDeadLetter) -> Outcome:
         return Refused(NOT_A_DEAD_LETTER)
     if segment.token > 0:
         return Refused(MESSAGE_LEASED)
-    name = destination("", segment, operation.patterns)
+    name = destination(queue, segment, "", operation.patterns, "all")
     if not name:
         return Refused(RETRY_FORBIDDEN)
     target = reachable_queue(work, queue, name)
@@ -231,6 +236,8 @@ def step_redrive(work: UnitOfWork, operation: StepRedrive) -> Outcome:
     redrive.step += 1
     redrive.looked += operation.looked
     redrive.held += operation.held
+    if isinstance(redrive, SelectiveRedrive):
+        redrive.skipped += operation.skipped
     if redrive.rate is not None:
         redrive.served_us = rates.served(redrive.rate, redrive.served_us, work.now_ms, redrive.moved - before)
     if redrive.cause:
@@ -316,9 +323,7 @@ class _Step:
         work = self._work
         queue = self._queue
         redrive = self._redrive
-        name = destination(redrive.to, segment, redrive.patterns)
-        if name == queue.name and segment.due_ms != DEAD:
-            return  # they are already in the destination queue
+        name = destination(queue, segment, redrive.to, redrive.patterns, selection_of(redrive))
         target = self._target(name) if name else None
         if target is None:
             return
@@ -405,13 +410,30 @@ class _Step:
         return segment if count else None
 
 
-def destination(to: str, segment: Segment, patterns: Sequence[str]) -> str:
-    """Return a dead letter's destination: `to`, or else its source queue. Empty if that is unknown or not allowed."""
-    if to:
-        return to
-    if segment.dead is None or segment.redriven or not admits(patterns, segment.dead.queue):
-        return ""
-    return segment.dead.queue
+def selection_of(redrive: Redrive) -> Selection:
+    """Return the messages that a task may move."""
+    return redrive.selection if isinstance(redrive, SelectiveRedrive) else "all"
+
+
+def widened(selection: Selection, queue: Queue, target: Queue | None) -> Selection:
+    """Select the ready messages too if `queue` is the dead-letter queue of the destination.
+
+    They have failed elsewhere. For example, a migration from another broker has sent them there.
+    """
+    is_return = target is not None and target.settings.dead_letter_queue == queue.name
+    return "with_ready" if is_return and selection == "dead_letters" else selection
+
+
+def destination(queue: Queue, segment: Segment, to: str, patterns: Sequence[str], selection: Selection) -> str:
+    """Return where a redrive moves messages of `queue`: to `to`, or else to their source queue. Empty if they stay."""
+    name = to
+    if not to and segment.dead is not None and not segment.redriven and admits(patterns, segment.dead.queue):
+        name = segment.dead.queue
+    if name == queue.name and segment.due_ms != DEAD:
+        return ""  # they are already in the destination queue
+    if selection == "all" or is_dead_letter(queue, segment):
+        return name
+    return name if selection == "with_ready" and state_of(segment) != "delayed" else ""
 
 
 def is_dead_letter(queue: Queue, segment: Segment) -> bool:

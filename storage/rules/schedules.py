@@ -6,19 +6,22 @@ due time of the run after that. The command takes effect only if the record is u
 record. One log entry then both sends the message and stores the new due time. Each run is therefore sent only once,
 even if several leaders propose the same run.
 
+From level 13 on, a run that is refused stays due, and the leader proposes it again after a pause.
+
 The record also lists the time ranges in which the schedule has completed its runs. If the wall clock is set back into
 such a range, the leader does not repeat the runs in that range.
 """
 
 from __future__ import annotations
 
+from hashlib import sha256
 from itertools import islice
 
 import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
-from trimaran.storage.levels import PAST_RUNS_LEVEL
+from trimaran.storage.levels import PAST_RUNS_LEVEL, SCHEDULE_DEDUP_LEVEL, SCHEDULE_RETRIES_LEVEL
 from trimaran.storage.limits import SCHEDULE_PERIODS_MAX, SCHEDULES_MAX
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
@@ -36,6 +39,7 @@ from trimaran.storage.operations.schedules import (
 from trimaran.storage.operations.send import Send
 from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.records import DEAD, NEVER, Schedule, TrackedSchedule
+from trimaran.storage.records.tasks import RetryingSchedule
 from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.rules.links import unlink
 from trimaran.storage.rules.messages import find_message
@@ -43,6 +47,11 @@ from trimaran.storage.rules.publish import current_targets, publish
 from trimaran.storage.rules.send import send
 from trimaran.storage.work import owners, usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
+
+RETRY_MS_MIN = 1000
+"""The pause after the first refusal of a run. It doubles with each further refusal in a row."""
+RETRY_MS_MAX = 15_000
+"""The longest pause. It is far below `SCHEDULE_LATE_MS`, so that a pause alone makes no run count as missed."""
 
 
 def apply(work: UnitOfWork, operation: ScheduleOperation) -> Outcome:
@@ -68,7 +77,7 @@ def put_schedule(work: UnitOfWork, operation: PutSchedule) -> Outcome:
         if refused is not None:
             return refused
         work.shard.schedules += 1
-        _write(work, TrackedSchedule(name, plan, work.now_ms, 0, after_ms=work.date_ms, owner=operation.owner))
+        _write(work, RetryingSchedule(name, plan, work.now_ms, 0, after_ms=work.date_ms, owner=operation.owner))
         owners.changed(work.state, f"schedule:{name}", None, {}, by_program=operation.by_program)
         return SchedulePut(True, True, 0, work.date_ms)
     return _change(work, schedule, plan)
@@ -82,7 +91,7 @@ def pause_schedule(work: UnitOfWork, operation: PauseSchedule) -> Outcome:
     return _change(work, schedule, msgspec.structs.replace(schedule.plan, paused=operation.paused))
 
 
-def _change(work: UnitOfWork, schedule: TrackedSchedule, plan: Plan) -> SchedulePut:
+def _change(work: UnitOfWork, schedule: RetryingSchedule, plan: Plan) -> SchedulePut:
     if schedule.plan == plan:
         return SchedulePut(False, False, schedule.next_ms, schedule.after_ms)
     _cancel_alarm(work, schedule)
@@ -91,13 +100,14 @@ def _change(work: UnitOfWork, schedule: TrackedSchedule, plan: Plan) -> Schedule
     return SchedulePut(False, True, schedule.next_ms, schedule.after_ms)
 
 
-def _replan(work: UnitOfWork, schedule: TrackedSchedule, plan: Plan) -> None:
+def _replan(work: UnitOfWork, schedule: RetryingSchedule, plan: Plan) -> None:
     """Replace the plan. A new timing starts now. An unchanged one continues, and runs during a pause count as
     missed.
     """
     old, schedule.plan = schedule.plan, plan
     schedule.version += 1
     schedule.changed_ms = work.now_ms
+    schedule.retry_ms = min(schedule.retry_ms, work.date_ms)
     is_resumed = old.paused and not plan.paused
     if is_resumed:
         schedule.resumed_ms = work.date_ms
@@ -108,16 +118,17 @@ def _replan(work: UnitOfWork, schedule: TrackedSchedule, plan: Plan) -> None:
         schedule.after_ms = work.date_ms
         schedule.started_ms = work.now_ms
         schedule.caught_up = 0
+        schedule.retry_ms = 0
 
 
-def _add_done_period(schedule: TrackedSchedule, period: tuple[int, int]) -> None:
+def _merged(periods: list[tuple[int, int]]) -> list[tuple[int, int]]:
     merged: list[tuple[int, int]] = []
-    for first_ms, end_ms in sorted([*schedule.known_done, period]):
+    for first_ms, end_ms in sorted(periods):
         if merged and first_ms <= merged[-1][1]:
             merged[-1] = (merged[-1][0], max(merged[-1][1], end_ms))
         else:
             merged.append((first_ms, end_ms))
-    schedule.done = merged[-SCHEDULE_PERIODS_MAX:]
+    return merged[-SCHEDULE_PERIODS_MAX:]
 
 
 def replan_due(work: UnitOfWork, start: bytes, steps_max: int) -> int:
@@ -132,6 +143,11 @@ def replan_due(work: UnitOfWork, start: bytes, steps_max: int) -> int:
             schedule.after_ms = date_ms
             schedule.caught_up = 0
             schedule.resumed_ms = min(schedule.resumed_ms, date_ms)
+            schedule.retry_ms = 0
+            _write(work, schedule)
+        elif schedule.retry_ms > date_ms:
+            _cancel_alarm(work, schedule)
+            schedule.retry_ms = date_ms
             _write(work, schedule)
     for key, _ in found[steps_max:]:
         work.set_timer(work.now_ms, keys.TIMER_SCHEDULES, key[1:])
@@ -161,15 +177,27 @@ def fire_schedule(work: UnitOfWork, operation: FireSchedule, bodies: EntryBlock)
         # The topic's subscriptions have changed, so the leader must route the message again.
         return ScheduleFired("stale")
     _cancel_alarm(work, schedule)
+    last_error_ms = schedule.error_ms
+    done = schedule.known_done
+    what = _send(work, schedule, operation, bodies)
+    if what == "refused" and work.level >= SCHEDULE_RETRIES_LEVEL:
+        pause_ms = 2 * (work.now_ms - last_error_ms) if schedule.retry_ms else 0
+        schedule.retry_ms = work.date_ms + min(max(pause_ms, RETRY_MS_MIN), RETRY_MS_MAX)
+    else:
+        _advance(schedule, operation, done)
+    _write(work, schedule)
+    return ScheduleFired(what)
+
+
+def _advance(schedule: RetryingSchedule, operation: FireSchedule, done: list[tuple[int, int]]) -> None:
+    """Record that a run has been handled, and make the following one due. `done` has the periods of earlier runs."""
+    schedule.retry_ms = 0
     schedule.next_ms = operation.next_ms
     schedule.caught_up = schedule.caught_up + 1 if operation.missed else 0
     if operation.due_ms and operation.occurrence_ms != operation.due_ms:
         schedule.missed_ms = operation.due_ms
     if run_ms := operation.occurrence_ms:
-        _add_done_period(schedule, (run_ms, max(run_ms + 1, operation.next_ms)))
-    what = _send(work, schedule, operation, bodies)
-    _write(work, schedule)
-    return ScheduleFired(what)
+        schedule.done = _merged([*done, (run_ms, max(run_ms + 1, operation.next_ms))])
 
 
 def _send(work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies: EntryBlock) -> str:
@@ -181,9 +209,7 @@ def _send(work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies:
     if not operation.occurrence_ms:
         return "passed"
     if schedule.plan.overlap == "skip" and _is_previous_pending(work, schedule):
-        schedule.skipped += 1
-        schedule.skipped_ms = operation.occurrence_ms
-        return "skipped"
+        return _skip(schedule, operation)
     outcome = _sent(work, schedule, operation, bodies)
     if isinstance(outcome, Refused):
         schedule.error = outcome.code
@@ -191,30 +217,56 @@ def _send(work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies:
         return "refused"
     schedule.error = ""
     schedule.error_ms = 0
+    message_id, number, is_duplicate = outcome
+    if is_duplicate and work.level >= SCHEDULE_DEDUP_LEVEL:
+        return _skip(schedule, operation)
     schedule.sent += 1
     schedule.last_ms = operation.occurrence_ms
     schedule.last_sent_ms = work.now_ms
-    schedule.last_id, schedule.last_number = outcome
+    schedule.last_id = message_id
+    schedule.last_number = number
     return "sent"
+
+
+def _skip(schedule: Schedule, operation: FireSchedule) -> str:
+    schedule.skipped += 1
+    schedule.skipped_ms = operation.occurrence_ms
+    return "skipped"
 
 
 def _sent(
     work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies: EntryBlock
-) -> tuple[int, int] | Refused:
-    """Send the message. Returns its id and its queue's number, which is 0 for a topic."""
+) -> tuple[int, int, bool] | Refused:
+    """Send the message. Returns its id, its queue's number (0 for a topic), and whether it was a duplicate."""
     plan = schedule.plan
+    options = options_at(schedule, operation.occurrence_ms)
+    if work.level >= SCHEDULE_DEDUP_LEVEL and _is_deduplicated(work, plan, operation):
+        # All runs have the same body and the same options, so each needs an id of its own.
+        run = f"{options.dedup_id or schedule.name} {operation.occurrence_ms}"
+        options = msgspec.structs.replace(options, dedup_id=sha256(run.encode()).hexdigest())
+    runs = [Run(1, options)]
     if plan.topic:
-        published = publish(work, _published(schedule, operation), bodies)
+        published = publish(work, msgspec.structs.replace(_published(schedule, operation), runs=runs), bodies)
         if isinstance(published, Refused):
             return published
-        original = originals_of(published).get(0)
-        return published.message_id if original is None else original.message_id, 0
-    sent = send(work, Send(plan.queue, 1, [Run(1, options_at(schedule, operation.occurrence_ms))]), bodies)
+        if (original := originals_of(published).get(0)) is not None:
+            return original.message_id, 0, True
+        copies = [placed for routed in published.routed for placed in routed.placed]
+        return published.message_id, 0, bool(copies) and all(each.duplicate for each in copies)
+    sent = send(work, Send(plan.queue, 1, runs), bodies)
     if isinstance(sent, Refused):
         return sent
     queue = work.queue(plan.queue)
     assert queue is not None, "a message was sent to it"
-    return sent.runs[0].message_id if sent.runs else sent.message_id, queue.number
+    return sent.runs[0].message_id if sent.runs else sent.message_id, queue.number, not sent.count
+
+
+def _is_deduplicated(work: UnitOfWork, plan: Plan, operation: FireSchedule) -> bool:
+    """Whether a run's message has a dedup id, or goes to a queue that derives or requires one."""
+    if plan.options.dedup_id:
+        return True
+    names = [plan.queue, *(name for each in operation.targets or () for name in (each.queue, each.dead_letter_queue))]
+    return any(queue.settings.dedup_by != "id" for name in names if name and (queue := work.queue(name)))
 
 
 def publish_of(schedule: Schedule, occurrence_ms: int) -> Publish:
@@ -247,25 +299,26 @@ def _is_previous_pending(work: UnitOfWork, schedule: Schedule) -> bool:
 # --- records ----------------------------------------------------------------------------------------------------------
 
 
-def _find(work: UnitOfWork, name: str) -> TrackedSchedule | None:
+def _find(work: UnitOfWork, name: str) -> RetryingSchedule | None:
     found = work.state.get(keys.schedule_key(name))
     return None if found is None else records.decode_tracked_schedule(found)
 
 
-def _write(work: UnitOfWork, schedule: TrackedSchedule) -> None:
+def _write(work: UnitOfWork, schedule: RetryingSchedule) -> None:
     """Write a schedule and its alarm."""
-    stored: Schedule = schedule
+    kind: type[Schedule] = RetryingSchedule if schedule.retry_ms else TrackedSchedule
     if work.level < PAST_RUNS_LEVEL:
-        stored = Schedule(*msgspec.structs.astuple(schedule)[: len(Schedule.__struct_fields__)])
+        kind = Schedule
+    stored = kind(*msgspec.structs.astuple(schedule)[: len(kind.__struct_fields__)])
     work.state.put(keys.schedule_key(schedule.name), records.encode(stored))
     if has_alarm(schedule):
-        work.state.put(keys.alarm_key(schedule.next_ms, schedule.name), PRESENT)
+        work.state.put(keys.alarm_key(schedule.alarm_ms, schedule.name), PRESENT)
 
 
-def _cancel_alarm(work: UnitOfWork, schedule: Schedule) -> None:
+def _cancel_alarm(work: UnitOfWork, schedule: RetryingSchedule) -> None:
     """Cancel a schedule's alarm. Call this before a change, and `_write` after it."""
     if has_alarm(schedule):
-        work.state.delete(keys.alarm_key(schedule.next_ms, schedule.name))
+        work.state.delete(keys.alarm_key(schedule.alarm_ms, schedule.name))
 
 
 def has_alarm(schedule: Schedule) -> bool:

@@ -10,6 +10,7 @@ import pytest
 import trimaran.api.native.redrive
 from tests.api.fake_client import Gateway
 from tests.api.validated_requests import MSGPACK, Answer, ask, receipts
+from trimaran.storage.filters.filter import Filter, MatchResult
 from trimaran.storage.queries import redrive
 
 pytestmark = pytest.mark.slow
@@ -53,6 +54,39 @@ async def test_redrive_returns_dead_letters_to_their_source_and_is_undone(node: 
     assert await counts(node) == {"cars": 0, "dead": 3, "jobs": 0, "trips": 0}
     listed = (await ask(node, "GET", PATH))["tasks"]
     assert [(task["task"], task["state"], task["moved"]) for task in listed] == [(2, "done", 3), (1, "done", 3)]
+
+
+@pytest.mark.parametrize(
+    ("options", "review", "moved"),
+    [
+        ({}, {}, ["failed"]),
+        ({"include_ready": True}, {}, ["failed", "ready"]),
+        ({}, {"dead_letter_queue": "dead"}, ["failed", "ready"]),
+    ],
+    ids=["default", "asked", "to a source"],
+)
+async def test_redrive_to_a_destination_leaves_and_counts_messages_that_have_not_failed(
+    node: Gateway, options: dict[str, Any], review: dict[str, Any], moved: list[str]
+) -> None:
+    await fail(node, "failed")
+    await ask(node, "PUT", "/v1/queues/review", review)
+    others = [{"body": "ready"}, {"body": "later", "delay_ms": 60_000}, {"body": "other", "attributes": {"kind": "x"}}]
+    await ask(node, "POST", "/v1/queues/dead/messages", {"messages": others})
+    wanted = {"to": "review", "filter": {"attributes": {"kind": [{"exists": False}]}}, **options}
+    preview = await start(node, dry_run=True, **wanted)
+    await start(node, **wanted)
+    node.client.lead()
+    (task,) = (await ask(node, "GET", PATH))["tasks"]
+    assert [each["body"] for each in (await ask(node, "GET", "/v1/queues/review/messages"))["messages"]] == moved
+    assert (preview["destinations"], preview["skipped"]) == (task["destinations"], task["skipped"])
+    assert (task["skipped"], (await ask(node, "GET", "/v1/queues/dead"))["delayed"]) == (3 - len(moved), 1)
+
+
+async def test_redrive_counts_a_message_that_its_filter_cannot_decide(node: Gateway, monkeypatch) -> None:
+    await fail(node, '{"n": 1}')
+    monkeypatch.setattr(Filter, "evaluate", lambda *_: MatchResult(False, 1, timed_out=True))
+    preview = await start(node, dry_run=True, filter={"body": {"n": [1]}})
+    assert (preview["destinations"], preview["skipped"]) == ({}, 1)
 
 
 async def test_redrive_preview_matches_the_result(node: Gateway) -> None:
@@ -127,6 +161,7 @@ async def test_redrive_retry_with_an_idempotency_key_starts_one_task(node: Gatew
     ("wish", "field"),
     [
         ({"to": "no name"}, "$.to"),
+        ({"include_ready": True}, "$.include_ready"),
         ({"rate": {"messages": 0}}, "$.rate.messages"),
         ({"rate": {"messages": 1, "per_ms": 10**9}}, "$.rate.per_ms"),
         ({"filter": {"body": {"total": [{"numeric": [">"]}]}}}, "$.filter.body/total/0/numeric"),

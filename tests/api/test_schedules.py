@@ -191,7 +191,7 @@ async def test_schedule_may_publish_to_a_topic(node: Gateway) -> None:
     await node.client.submit(PutTopic("news"), timeout_ms=1000)
     await node.client.submit(PutSubscription("news", "all", "jobs", "sea.*"), timeout_ms=1000)
     node.client.pass_time(60_000)
-    (message,) = await waiting(node)
-    assert (message["body"], message["occurrence"]) == ("tick", "2023-11-14T22:15:00.000Z")
+    found = [(message["body"], message["occurrence"]) for message in await waiting(node)]
+    assert found == [("tick", "2023-11-14T22:14:00.000Z"), ("tick", "2023-11-14T22:15:00.000Z")]
     again = await put(node, every_ms=60_000, topic="news", routing_key="sea.calm", message={"body": "tick"})
     assert again["changed"] is False

@@ -40,7 +40,8 @@ async def test_redrive_inspects_and_moves_dead_letters_and_is_undone(
         assert output.index("no wind") < output.index("no fuel")
         hint = "To leave out dead letters with later ids, replace --dry-run with --last-id 3\n"
         assert await shell("start", "dead", "--source", "cars", "--dry-run") == (0, "1 would move to cars\n", hint)
-        assert await shell("start", "dead", "--reason", "no hope", "--dry-run") == (0, "nothing would move\n", "")
+        for reason in ("no hope", ""):
+            assert (await shell("start", "dead", "--reason", reason, "--dry-run"))[1] == "nothing would move\n"
         code, output, _ = await shell("start", "dead", "--reason", "no wind", "--per-second", "10", "--json")
         started = json.loads(output)
         assert (code, started["rate"]["messages"], started["filter"]) == (0, 10, {"dead": {"reason": ["no wind"]}})
@@ -65,13 +66,15 @@ async def test_redrive_says_how_many_messages_it_leaves_behind_and_why(
         for body in ("sent directly", "so was this"):
             await node.http.post("/v1/queues/dead/messages", json={"body": body})
         shell = Shell(node, monkeypatch, capsys)
-        skipped = "not dead letters, or because your key may not send to their source queue: 2."
+        skipped = "may not send to their source queue: 2."
 
         _, output, beside = await shell("start", "dead", "--dry-run")
         assert output == "1 would move to trips\n1 are leased, and would stay\n"
         assert skipped in beside
         assert "skipped" not in (await shell("start", "dead", "--dry-run", "--to", "trips"))[2]
         assert "skipped" not in (await shell("start", "dead", "--dry-run", "--source", "trips"))[2]
+        no_size = '{"attributes": {"size": [{"exists": false}]}}'
+        assert skipped in (await shell("start", "dead", "--dry-run", "--filter", no_size))[2]
 
         assert "skipped" not in (await shell("start", "dead"))[2]  # the task still runs
         node.client.lead()
@@ -98,7 +101,9 @@ async def test_redrive_within_a_queue_does_not_count_its_ordinary_messages_as_sk
         assert (output, "skipped" in beside) == ("1 would move to jobs\n", False)
         await node.http.put("/v1/queues/review", json={})
         to_review = ("start", "jobs", "--to", "review", "--dry-run")
-        assert (await shell(*to_review))[1] == "2 would move to review\n"
+        _, output, beside = await shell(*to_review)
+        assert (output, "source queue: 1." in beside) == ("1 would move to review\n", True)
+        assert (await shell(*to_review, "--include-ready"))[1] == "2 would move to review\n"
         assert (await shell(*to_review, "--source", "jobs"))[1] == "1 would move to review\n"
         await shell("start", "jobs")
         node.client.lead()
@@ -125,6 +130,9 @@ async def test_redrive_that_was_stopped_fails_with_the_reason(
         (("start", "dead", "--filter", "{"), "--filter is not JSON"),
         (("start", "dead", "--filter", "[]"), "--filter is not a JSON object"),
         (("start", "dead", "--filter", '{"dead": {}}', "--source", "q"), "cannot be combined"),
+        (("start", "dead", "--source", ""), "--source is empty"),
+        (("start", "dead", "--reason-prefix", ""), "--reason-prefix is empty"),
+        (("start", "dead", "--include-ready"), "add --to"),
         (("start", ""), "name is empty"),
     ],
 )

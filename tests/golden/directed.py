@@ -127,6 +127,7 @@ def scripts() -> list[Script]:
     cases += (_losses, _ages_and_continuing_losses)
     cases += (_senders,)
     cases += (_unlimited_retention,)
+    cases += (_refused_and_repeated_runs, _selective_redrives)
     return [case().script for case in cases]
 
 
@@ -229,6 +230,42 @@ def _redrives() -> Writer:
     log.do(redrive.StartRedrive("dead", undo=1), queues.DeleteQueue("small"))
     log.do(redrive.StepRedrive(number, 5, 0, [(1, 1)], 1, target=1), session=0)
     log.do(redrive.StartRedrive("dead", "a"), queues.PurgeQueue("dead"))
+    return log
+
+
+def _selective_redrives() -> Writer:
+    log = Writer("redrives that leave ordinary messages")
+    log.queue("q")
+    log.queue("review")
+    log.queue("source", dead_letter_queue="q")
+    for task, (to, selection) in enumerate(
+        (("review", "dead_letters"), ("review", "with_ready"), ("source", "dead_letters")), 1
+    ):
+        log.send("q", 2)
+        log.do(Receive("q", 1, 1000, task), Nack("q", [Claim(task, max(1, 3 * task - 4), 1)], give_up=True))
+        log.send("q", delay_ms=MINUTE_MS)
+        log.do(redrive.StartRedrive("q", to, selection=selection))
+        log.do(redrive.StepRedrive(log.number("q"), task, 0, [(1, 3 * task)], 3 * task, skipped=1), session=0)
+    return log
+
+
+def _refused_and_repeated_runs() -> Writer:
+    log = Writer("schedules whose runs are refused or repeat each other")
+
+    def occur(**more) -> None:
+        schedule = records.decode_schedule(log.stored(keys.schedule_key("s")))
+        log.now_ms += 1000
+        occurs = schedules.FireSchedule("s", schedule.version, schedule.next_ms, log.now_ms + 1000, log.now_ms, **more)
+        log.do(occurs, session=0)
+
+    log.do(schedules.PutSchedule("s", Plan("q", b"body 0", every_ms=1000)))
+    occur(error="store_full")
+    occur()
+    log.queue("q", dedup_by="content", dedup_window_ms=MINUTE_MS)
+    for options in (Options(), Options(dedup_id="d"), Options(key="k", unique=True)):
+        log.do(schedules.PutSchedule("s", Plan("q", b"body 0", options=options, every_ms=1000)))
+        occur()
+        occur()
     return log
 
 

@@ -82,7 +82,11 @@ class Redriving(ModelComparison):
         wanted = data.draw(st.sampled_from([next(iter(FILTERS))] * 3 + list(FILTERS)))
         rate = data.draw(st.sampled_from([None, None, Rate(2, 1000), Rate(30, 1000, 3)]))
         patterns = data.draw(st.sampled_from([[], [], ["a"], ["b", "c*"]]))
-        self.add(1, StartRedrive(LETTERS[queue], to, wanted, rate, patterns=patterns))
+        selection = data.draw(st.sampled_from(["all", "dead_letters", "with_ready"]))
+        selection = selection if self.model.level >= 13 else "all"
+        for delay_ms in data.draw(st.lists(st.sampled_from([0, 60_000]), max_size=2)):
+            self.add(1, *sending(LETTERS[queue], [(Options(group="h", delay_ms=delay_ms), [(b'{"k":1}', b"")])]))
+        self.add(1, StartRedrive(LETTERS[queue], to, wanted, rate, patterns=patterns, selection=selection))
         self.go_on(0, steps, twice=False)
         if undo:
             self.undo(queue, 0, steps, [])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Container
 from typing import Annotated, Any, Final, Literal
 
 from cyclopts import App, Parameter, validators
@@ -117,6 +116,9 @@ def start(
     /,
     *,
     to: Annotated[str | None, Parameter(help="The destination. Default: each message's source queue.")] = None,
+    include_ready: Annotated[
+        bool, Parameter(help="With --to: also move ready messages that are not dead letters.")
+    ] = False,
     reason: Annotated[str | None, Parameter(help="Only dead letters with exactly this reason.")] = None,
     reason_prefix: Annotated[str | None, Parameter(help="Only dead letters whose reason starts with this.")] = None,
     reason_type: Annotated[str | None, Parameter(help="Only dead letters with this type of reason.")] = None,
@@ -152,14 +154,21 @@ def start(
         raise UsageError(
             "--last-id runs a redrive that was previewed: omit --dry-run, or omit --last-id to preview again"
         )
+    if include_ready and to is None:
+        raise UsageError("--include-ready needs a destination: add --to")
+    # The usual cause of an empty value is an unset shell variable. Without that condition, everything would move.
+    for flag, value in (("--reason-prefix", reason_prefix), ("--source", source), ("--filter", filter_)):
+        if value == "":
+            raise UsageError(f"{flag} is empty: give it a value, or omit it")
     pattern = {"prefix": reason_prefix} if reason_prefix else reason
     dead = {"reason": pattern, "queue": source, "reason_type": reason_type, "task": task}
-    is_filtered = filter_ or pattern or source or reason_type is not None or task is not None
     params: dict[str, Any] = {}
-    if is_filtered:
+    if filter_ or any(value is not None for value in dead.values()):
         params["filter"] = _filter(filter_, dead)
     if to is not None:
         params["to"] = to
+    if include_ready:
+        params["include_ready"] = True
     if last_id is not None:
         params["last_id"] = last_id
     params |= _rate(per_second)
@@ -272,8 +281,8 @@ def _filter(text: str | None, dead: dict[str, Any]) -> dict[str, Any]:
 
 def _preview(client: Client, queue: str, params: dict[str, Any]) -> Result:
     destinations: dict[str, int] = {}
-    looked = 0
     held = 0
+    skipped = 0
     after = 0
     while True:
         response = client.request(
@@ -281,40 +290,39 @@ def _preview(client: Client, queue: str, params: dict[str, Any]) -> Result:
         )
         for name, count in response["destinations"].items():
             destinations[name] = destinations.get(name, 0) + count
-        looked += response["looked"]
+        skipped += response.get("skipped", 0)
         held += response["held"]
         after = response["after"]
         if response["complete"]:
             break
         print_stderr(f"scanned up to message {after:,}")
-    document = {"destinations": destinations, "held": held, "last_id": after}
-    # With a filter, the scanned messages include those that do not match, which the user meant to leave out.
-    has_filter_or_destination = "filter" in params or "to" in params
-    skipped = 0 if has_filter_or_destination else looked - held - sum(destinations.values())
-    return Result(document, lambda: _print_preview(queue, destinations, held, skipped, last_id=after))
+    document = {"destinations": destinations, "held": held, "skipped": skipped, "last_id": after}
+
+    def print_text() -> None:
+        for name, count in sorted(destinations.items()):
+            print_line(f"{count:,} would move to {printable(name)}")
+        if not destinations:
+            print_line("nothing would move")
+        if held:
+            print_line(f"{held:,} are leased, and would stay")
+        _explain_skipped(queue, skipped, is_in_place=queue in destinations and "filter" not in params)
+        if destinations:
+            print_stderr(f"To leave out dead letters with later ids, replace --dry-run with --last-id {after}")
+
+    return Result(document, print_text)
 
 
-def _print_preview(queue: str, destinations: dict[str, int], held: int, skipped: int, last_id: int) -> None:
-    for name, count in sorted(destinations.items()):
-        print_line(f"{count:,} would move to {printable(name)}")
-    if not destinations:
-        print_line("nothing would move")
-    if held:
-        print_line(f"{held:,} are leased, and would stay")
-    _explain_skipped(queue, skipped, destinations)
-    if destinations:
-        print_stderr(f"To leave out dead letters with later ids, replace --dry-run with --last-id {last_id}")
+def _explain_skipped(queue: str, count: int, *, is_in_place: bool) -> None:
+    """Explain the matching messages that a redrive leaves behind.
 
-
-def _explain_skipped(queue: str, count: int, destinations: Container[str]) -> None:
-    """Explain the messages that a redrive without a filter and without --to has skipped.
-
-    A queue that is among the destinations keeps its own dead letters. Its other messages are ordinary work.
+    `is_in_place` means that a queue gets all its own dead letters back. Its other messages are then ordinary work.
     """
-    if count > 0 and queue not in destinations:
+    if count and not is_in_place:
         print_stderr(
-            "Messages skipped because they are not dead letters, or because your key may not send to their source "
-            f"queue: {count:,}. To list them: trimaran message list {printable(queue)}"
+            "Messages skipped because they are not dead letters, or are too complex for the filter, or because your "
+            f"key may not send to their source queue: {count:,}.\n"
+            f"To list them: trimaran message list {printable(queue)}\n"
+            "To move those that are ready, use --to QUEUE --include-ready"
         )
 
 
@@ -339,8 +347,8 @@ def _print_task(task: RedriveOut) -> None:
     held = task["held"]
     if held:
         print_stderr(f"Messages skipped because they are leased: {held:,}. They can move when their leases end.")
-    if not task.get("to") and not task.get("filter"):
-        _explain_skipped(task["queue"], task["looked"] - held - task["moved"], task.get("destinations", {}))
+    is_in_place = task["queue"] in task.get("destinations", {}) and not task.get("filter")
+    _explain_skipped(task["queue"], task.get("skipped", 0), is_in_place=is_in_place)
 
 
 def _wait(client: Client, task: RedriveOut) -> RedriveOut:

@@ -20,9 +20,9 @@ from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.schedules import DeleteSchedule, GetSchedule, PutSchedule, ScheduleInfo, SchedulePut
 from trimaran.storage.operations.topics import PutSubscription, PutTopic
-from trimaran.storage.options import Plan
+from trimaran.storage.options import Options, Plan
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.records import NEVER, Schedule, decode_tracked_schedule
+from trimaran.storage.records import Schedule, decode_tracked_schedule
 from trimaran.storage.rules import schedules as rules
 from trimaran.storage.settings import QueueSettings
 
@@ -168,33 +168,83 @@ def test_occurrences_during_a_pause_count_as_missed(catch_up: str, count: int) -
     assert times == list(range(times[0], times[-1] + 1, SECOND_MS))
 
 
-def test_missing_queue_is_reported_and_the_next_occurrence_tried() -> None:
+@pytest.mark.parametrize("cause", [refusals.QUEUE_NOT_FOUND, refusals.QUEUE_FULL, "store_full"])
+def test_brief_refusal_is_reported_and_skips_no_occurrence(cause: str) -> None:
     cluster = started()
-    put(cluster)
-    cluster.run(2.0)
-    assert isinstance(cluster.do(DeleteQueue("q")), Done)
-    cluster.run(2.0)
-    schedule = standing(cluster)
-    assert schedule.error == refusals.QUEUE_NOT_FOUND
-    assert schedule.error_ms > START_MS
-    cluster.do(PutQueue("q", QueueSettings()))
-    cluster.run(2.0)
-    assert len(sent(cluster)) in (1, 2)
-    assert standing(cluster).error == ""
-
-
-def test_full_disk_skips_the_occurrence_and_reports_it() -> None:
-    cluster = started()
-    put(cluster)
-    cluster.run(2.0)
-    before = sent(cluster)
-    cluster.fill(*cluster.names)
-    cluster.run(2.0)
-    assert standing(cluster).error == "store_full"
+    put(cluster, catch_up="none")
+    first_ms = standing(cluster).next_ms or parse_every(SECOND_MS).next_after(standing(cluster).after_ms)
+    if cause == "store_full":
+        cluster.fill(*cluster.names)
+    else:
+        cluster.do(PutQueue("q", QueueSettings(messages_max=1)) if cause == refusals.QUEUE_FULL else DeleteQueue("q"))
+    cluster.run(4.0)
+    assert standing(cluster).error == cause
     cluster.free_space(*cluster.names)
-    cluster.run(3.0)
-    assert len(sent(cluster)) > len(before)
-    assert standing(cluster).error == ""
+    cluster.run(0.5)
+    cluster.do(PutQueue("q", QueueSettings()))
+    cluster.run(5.0)
+    times = sent(cluster)
+    assert len(times) >= 9
+    assert times == list(range(first_ms, times[-1] + 1, SECOND_MS))
+    assert (standing(cluster).error, standing(cluster).sent) == ("", len(times))
+
+
+@pytest.mark.parametrize(
+    ("catch_up", "hours", "sent_hours"),
+    [("none", 0, [0]), ("none", 2, [2]), ("one", 2, [1, 2]), ("all", 2, [0, 1, 2])],
+)
+def test_refused_occurrence_is_retried_until_the_next_one_and_then_counts_as_missed(
+    catch_up: str, hours: int, sent_hours: list[int]
+) -> None:
+    hour_ms = 3600 * SECOND_MS
+    cluster = started()
+    put(cluster, queue="late", every_ms=hour_ms, catch_up=catch_up)
+    cluster.run(0.2)
+    first_ms = standing(cluster).next_ms
+
+    def go_to(at_ms: int) -> None:
+        wait_for(cluster, (at_ms - cluster.replicas[cluster.leader].parts.clock.now_ms()) / 1000)
+
+    go_to(first_ms)
+    go_to(first_ms + (hours * hour_ms or hour_ms // 2))
+    cluster.do(PutQueue("late", QueueSettings()))
+    wait_for(cluster, rules.RETRY_MS_MAX / 1000)
+    assert sent(cluster, "late") == [first_ms + hour * hour_ms for hour in sent_hours]
+
+
+def test_schedule_that_keeps_failing_is_tried_ever_more_rarely() -> None:
+    cluster = started()
+    put(cluster, queue="missing")
+    cluster.run(2.0)
+    journal = cluster.replicas[cluster.leader].engine.journal
+    before = journal.last_index
+    cluster.run(14.0)
+    assert 2 <= journal.last_index - before <= 4
+
+
+@pytest.mark.parametrize("topic", ["", "news"])
+@pytest.mark.parametrize(
+    ("settings", "options", "is_stored"),
+    [
+        ({"dedup_by": "content", "dedup_window_ms": 60_000}, Options(), True),
+        ({"dedup_by": "required_id", "dedup_window_ms": 60_000}, Options(), True),
+        ({"dedup_window_ms": 60_000}, Options(dedup_id="x"), True),
+        ({}, Options(dedup_id="x"), True),
+        ({}, Options(key="k", unique=True), False),
+    ],
+)
+def test_occurrence_is_stored_despite_deduplication_or_counts_as_skipped(
+    topic: str, settings: dict[str, Any], options: Options, is_stored: bool
+) -> None:
+    cluster = started()
+    cluster.do(PutQueue("q", QueueSettings(**settings)))
+    cluster.do(PutTopic("news"))
+    cluster.do(PutSubscription("news", "all", "q", "#"))
+    put(cluster, queue="" if topic else "q", topic=topic, options=options)
+    cluster.run(3.2)
+    stored, schedule = len(sent(cluster)), standing(cluster)
+    assert schedule.sent + schedule.skipped >= 3
+    assert (schedule.sent, schedule.skipped == 0) == (stored, is_stored)
 
 
 def test_overlap_skip_waits_until_the_last_message_is_gone() -> None:
@@ -232,13 +282,21 @@ def test_unparsable_schedule_is_reported_by_the_leader() -> None:
     put(cluster, "other")
     cluster.run(2.0)
     schedule = standing(cluster)
-    assert (schedule.next_ms, schedule.sent) == (NEVER, 0)
+    assert schedule.sent == 0
     assert "cannot parse this schedule (time_zone, character 0: not an IANA time zone" in schedule.error
-    assert schedule.error.endswith("delete the schedule and create it again"), "saving it unchanged has no effect"
     assert sent(cluster)
     put(cluster, every_ms=0, cron="* * * * * *")
     cluster.run(2.0)
     assert standing(cluster).sent
+
+
+def test_schedule_continues_once_the_leader_knows_its_time_zone(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = started()
+    put(cluster, every_ms=0, cron="* * * * * *", time_zone="Mars/Olympus_Mons")
+    cluster.run(0.5)
+    monkeypatch.setattr(occurrences, "timing_of", lambda _: parse_every(SECOND_MS))
+    cluster.run(2.0)
+    assert sent(cluster)
 
 
 @pytest.mark.slow

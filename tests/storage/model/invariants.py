@@ -75,10 +75,10 @@ def check_records(store: Store) -> None:
     used.update(subject for _, kind, subject in all_timers if kind == keys.TIMER_KEY)
     assert used == Counter(memories.keys())
     assert owners == {key[1:]: keys.read_u64(value) for key, value in store.scan(b"O")}
-    schedules = [records.decode_schedule(value) for _, value in store.scan(keys.SCHEDULES)]
+    schedules = [records.decode_tracked_schedule(value) for _, value in store.scan(keys.SCHEDULES)]
     assert shard.schedules == len(schedules)
     assert shard.registrations == sum(1 for _ in store.scan(b"p"))
-    alarms = {keys.alarm_key(each.next_ms, each.name) for each in schedules if has_alarm(each)}
+    alarms = {keys.alarm_key(each.alarm_ms, each.name) for each in schedules if has_alarm(each)}
     assert alarms == {key for key, _ in store.scan(keys.ALARMS)}
     ready, timers, live = set(), set(), dict[bytes, bytes]()
     in_groups, in_flight, by_key, expiries = set(), Counter[bytes](), set(), set()

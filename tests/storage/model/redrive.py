@@ -71,6 +71,7 @@ class Task:
     moved: list[tuple[str, int, int]] = field(default_factory=list)
     """Name and number of the queue, and the id there, of each message moved."""
     back: int = 0
+    moves_ready: bool = False
 
     def end(self, state: str, now_ms: int, cause: str = "", detail: str = "") -> None:
         self.state, self.ended_ms, self.cause, self.detail = state, now_ms, cause, detail
@@ -123,6 +124,9 @@ class Redrives:
         number = self._count
         until_id = queue.next_id if operation.last_id is None else min(queue.next_id, operation.last_id + 1)
         known[number] = Task(operation, self._naive.now_ms, messages, until_id, number, Bucket())
+        target = self._naive.queues.get(operation.to)
+        is_return = target is not None and self._naive.queues.get(target.settings.dead_letter_queue or "") is queue
+        known[number].moves_ready = operation.selection == "with_ready" or is_return
         if operation.undo:  # copy the moves now, in case that task is deleted
             known[number].moved = [each for each in undone if may(operation, each[0])]
         assert isinstance(actual, RedriveTask)
@@ -190,7 +194,10 @@ class Redrives:
         requested = [m for m in queue.messages if task.after < m.message_id <= step.upto and self.where(task, queue, m)]
         assert ids == [m.message_id for m in requested if wanted(m) and not m.token]
         assert step.held == sum(wanted(m) for m in requested if m.token)
-        assert step.looked == sum(task.after < m.message_id <= step.upto for m in queue.messages)
+        scanned = [m for m in queue.messages if task.after < m.message_id <= step.upto]
+        assert step.looked == len(scanned)
+        if task.operation.selection != "all":
+            assert step.skipped == sum(wanted(m) for m in scanned if not self.where(task, queue, m))
 
     def _look_back(self, task: Task, step: StepRedrive, ids: list[int]) -> None:
         places = list(dict.fromkeys((name, number) for name, number, _ in task.moved))
@@ -218,6 +225,10 @@ class Redrives:
         if not name and message.dead is not None and not message.redriven:
             name = message.dead.queue if may(task.operation, message.dead.queue) else ""
         here = next(known for known, each in self._naive.queues.items() if each is queue)
+        dead = None if message.redriven else message.dead
+        is_dead_letter = dead is not None and (dead.queue != here or message.state == "dead")
+        if task.operation.selection != "all" and not is_dead_letter:
+            name = name if task.moves_ready and message.state != "delayed" else ""
         return "" if name == here and message.state != "dead" else name
 
     def step(self, step: StepRedrive) -> Outcome:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -94,10 +95,15 @@ class Schedules:
         schedule = self.known.get(operation.schedule)
         if schedule is None or schedule.version != operation.version or schedule.next_ms != operation.due_ms:
             return ScheduleFired("stale")
-        schedule.next_ms = operation.next_ms
-        schedule.caught_up = schedule.caught_up + 1 if operation.missed else 0
-        if operation.due_ms and operation.due_ms != operation.occurrence_ms:
-            schedule.missed_ms = operation.due_ms
+        outcome = self._send(schedule, operation, bodies)
+        if outcome.what != "refused" or self.model.level < 13:
+            schedule.next_ms = operation.next_ms
+            schedule.caught_up = schedule.caught_up + 1 if operation.missed else 0
+            if operation.due_ms and operation.due_ms != operation.occurrence_ms:
+                schedule.missed_ms = operation.due_ms
+        return outcome
+
+    def _send(self, schedule: Schedule, operation: FireSchedule, bodies: list[Body]) -> ScheduleFired:
         if operation.error:
             schedule.error, schedule.error_ms = operation.error, self.model.now_ms
             return ScheduleFired("refused")
@@ -115,6 +121,9 @@ class Schedules:
         )
         outcome: Outcome = Refused(refusals.QUEUE_NOT_FOUND)
         if queue is not None:
+            if self.model.level >= 13 and (options.dedup_id or queue.settings.dedup_by != "id"):
+                run = f"{options.dedup_id or operation.schedule} {operation.occurrence_ms}"
+                options = msgspec.structs.replace(options, dedup_id=sha256(run.encode()).hexdigest())
             outcome = self.model.sending.send(queue, Send(plan.queue, 1, [Run(1, options)]), bodies)
         if isinstance(outcome, Refused):
             schedule.error, schedule.error_ms = outcome.code, self.model.now_ms
@@ -123,6 +132,10 @@ class Schedules:
         assert queue is not None
         queue.activity.use(self.model.now_ms)
         schedule.error, schedule.error_ms = "", 0
+        if self.model.level >= 13 and not outcome.count:
+            schedule.skipped += 1
+            schedule.skipped_ms = operation.occurrence_ms
+            return ScheduleFired("skipped")
         schedule.sent += 1
         schedule.last_ms, schedule.last_sent_ms = operation.occurrence_ms, self.model.now_ms
         schedule.last = queue.number, outcome.runs[0].message_id if outcome.runs else outcome.message_id
