@@ -82,7 +82,9 @@ async def test_outbox_reports_other_schemas_and_row_level_security(shop, client,
     tenant.engine.dispose()
     assert await unreachable(shop.url) == {'"a:B"': 1}
     assert "empty" not in await status(shop.url)
-    assert await Relay(tenant.url, client.url).drain() == 1
+    assert "ALTER ROLE" in await status(shop.url)
+    shop.sql('CREATE ROLE tenant_relay LOGIN SUPERUSER; ALTER ROLE tenant_relay SET search_path = "a:B"')
+    assert await Relay(str(shop.engine.url.set(username="tenant_relay")), client.url).drain() == 1
     assert await status(shop.url) == "The outbox is empty.\n"
 
     shop.send(["hidden", "visible"])

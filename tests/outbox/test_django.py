@@ -37,7 +37,7 @@ def project(database_url, url="http://127.0.0.1:1"):
 
 
 def test_outbox_django_test_cases_pass(database_url):
-    assert "Ran 9 tests" in run_python(project(database_url), "-m", "django", "test", "shop.cases").stderr
+    assert "Ran 10 tests" in run_python(project(database_url), "-m", "django", "test", "shop.cases").stderr
 
 
 @only_postgres

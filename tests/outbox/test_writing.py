@@ -294,3 +294,12 @@ def test_outbox_inserts_all_parts_of_a_workflow_or_none_in_autocommit_mode(shop,
     with shop.engine.connect() as connection, pytest.raises(IntegrityError):
         Outbox(connection.execution_options(isolation_level="AUTOCOMMIT")).enqueue(app.group([double.bind(1)] * 3))
     assert shop.count() == 0
+
+
+@only_sqlite
+def test_outbox_refuses_a_database_that_no_relay_supports(shop, monkeypatch):
+    with monkeypatch.context() as patch, shop.transaction() as outbox:
+        patch.setattr(shop.engine.dialect, "name", "mysql")
+        with pytest.raises(ValueError, match="does not support mysql"):
+            outbox.send("orders", "sloop")
+    assert not shop.sql("SELECT id FROM trimaran_outbox")

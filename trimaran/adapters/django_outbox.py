@@ -41,8 +41,7 @@ def other_databases(own: str | None = None) -> dict[str, DjangoDatabase]:
     databases = {}
     for alias in settings.DATABASES:
         if alias not in relayed:
-            # Skip a database that the outbox relay does not support. If the application writes an outbox row to such a
-            # database, `Outbox` logs a warning.
+            # `Outbox` refuses to write to a database that the relay does not support.
             with suppress(ValueError, ImproperlyConfigured):
                 databases[alias] = DjangoDatabase(alias, read_only=True)
     return databases

@@ -2,7 +2,8 @@
 
 A record is a JSON object with the call (`task`, `args`, `kwargs`), its options (`priority`, `queue_name`, `run_after`),
 the `TIMES`, `worker_ids`, `errors`, and after a success `return`. A task that came through the outbox has an
-`outbox_id`, which replaces the message's id in the id of its result.
+`outbox_id`, which replaces the message's id in the id of its result. A record that had no space for the arguments has
+`without_arguments`.
 """
 
 import builtins
@@ -36,9 +37,23 @@ _OUTBOX_ID = re.compile("[0-9a-f-]{36}")
 
 
 class TaskResult(base.TaskResult):
-    """Django's `TaskResult`, which can also be that of a successful task whose return value was too large to store."""
+    """Django's `TaskResult`, which raises for arguments or a return value that were too large to store."""
 
     __slots__ = ()
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in ("args", "kwargs"):
+            raise AttributeError(name)
+        raise ResultNotStored(
+            f"The task got all its arguments, but they were too large to store in the {NOTE_BYTES_MAX:,} bytes of its "
+            "result. Store large data elsewhere, and pass a reference."
+        )
+
+    def __repr__(self) -> str:
+        try:
+            return str(super().__repr__())
+        except ResultNotStored:
+            return f"<TaskResult {self.id}, {self.status}, without its arguments>"
 
     @property
     def return_value(self) -> Any:
@@ -68,19 +83,23 @@ def new_record(path: str, args: Any, kwargs: Any, message: dict[str, Any]) -> Re
 
 def to_note(record: Record) -> str:
     """Encode a record. If it is too large, leave out the arguments, then long tracebacks, then the return value."""
-    note = _dumps(record)
-    if _fits(note) or _fits(note := _dumps(record := record | {"args": [], "kwargs": {}})):
+    if _fits(note := _with_arguments_if_they_fit(record)):
         return note
     errors = [[path, trace[-SHORT_TRACEBACK_CHARACTERS:]] for path, trace in record["errors"][-ERRORS_MAX:]]
-    record |= {"worker_ids": [""] * (len(record["worker_ids"]) - 1) + record["worker_ids"][-1:]}
+    record = record | {"worker_ids": [""] * (len(record["worker_ids"]) - 1) + record["worker_ids"][-1:]}
     for shortened in ([*errors[:-1], *record["errors"][-1:]], errors):
-        if _fits(note := _dumps(record | {"errors": shortened})):
+        if _fits(note := _with_arguments_if_they_fit(record | {"errors": shortened})):
             return note
     reason = (
         f"The task succeeded, but its result has {len(note.encode()):,} bytes, and at most {NOTE_BYTES_MAX:,} are "
         "stored. Store the value elsewhere, and return a reference."
     )
-    return _dumps(record | {"errors": errors, "return": None, "not_stored": reason})
+    return _with_arguments_if_they_fit(record | {"errors": errors, "return": None, "not_stored": reason})
+
+
+def _with_arguments_if_they_fit(record: Record) -> str:
+    note = _dumps(record)
+    return note if _fits(note) else _dumps(record | {"args": [], "kwargs": {}, "without_arguments": True})
 
 
 def _dumps(record: Record) -> str:
@@ -150,7 +169,7 @@ def _update(stored: Record, message: dict[str, Any]) -> Record:
     body = json.loads(message["body"])
     call = body["arguments"]
     record = new_record(call.get("path", body["task"]), call.get("args", []), call.get("kwargs", {}), message)
-    record = record | stored | {"args": record["args"], "kwargs": record["kwargs"]}
+    record = record | stored | {"args": record["args"], "kwargs": record["kwargs"], "without_arguments": False}
     workers = record.setdefault("worker_ids", [])
     record["recorded_attempts"] = len(workers)
     if message["attempts"] > len(workers):
@@ -183,6 +202,9 @@ def to_result(backend: Any, record: Record, result_id: str, status: str, task: A
     )
     value = ResultNotStored(record["not_stored"]) if "not_stored" in record else record.get("return")
     object.__setattr__(result, "_return_value", value)
+    if record.get("without_arguments"):
+        object.__delattr__(result, "args")
+        object.__delattr__(result, "kwargs")
     return result
 
 

@@ -13,7 +13,7 @@ HISTORY_S = 24 * 3600
 
 
 class ResultNotStored(ValueError):
-    """A task succeeded, but its result is too large or cannot be serialized."""
+    """A task succeeded, but its result or a part of it is too large or cannot be serialized."""
 
 
 def to_body(data: bytes) -> str | bytes:

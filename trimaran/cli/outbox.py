@@ -33,6 +33,8 @@ from trimaran.supervision import logs, monitoring
 from trimaran.supervision.status import Report
 
 T = TypeVar("T")
+SCHEMA_REMEDY = "run a relay with a role of its own: ALTER ROLE name SET search_path = schema"
+"""Unlike `options` in the URL, this also works behind PgBouncer."""
 PARKED_SHOWN_MAX = 100
 DatabaseUrl = Annotated[
     str | None, Parameter(env_var="TRIMARAN_OUTBOX", metavar="URL", help="The SQLAlchemy URL of the database.")
@@ -176,7 +178,7 @@ async def _unreachable_tables(store: Store) -> list[dict[str, Any]]:
     tables = [
         {"table": name, "rows": None, "remedy": "check that row-level security shows all rows to its relay"}
         if has_row_security
-        else {"table": name, "rows": await store.count(name), "remedy": "run a relay with this schema as search_path"}
+        else {"table": name, "rows": await store.count(name), "remedy": SCHEMA_REMEDY}
         for name, has_row_security in (await store.unreachable_tables()).items()
     ]
     return [each for each in tables if each["rows"] != 0]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from contextlib import nullcontext
 from typing import Any
 
@@ -10,12 +9,11 @@ from django.apps import apps as registry
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, transaction
 
-from trimaran.outbox.database import DIALECTS
+from trimaran.outbox.database import check_dialect
 from trimaran.outbox.rows import Row
 from trimaran.outbox.writer import Writer
 
 __all__ = ["Outbox"]
-log = logging.getLogger("trimaran")
 
 
 class Outbox(Writer):
@@ -32,8 +30,7 @@ class Outbox(Writer):
 
     def _insert(self, *rows: Row) -> None:
         stored = stored_rows(self._using)
-        if (vendor := connections[self._using].vendor) not in DIALECTS:
-            log.warning("outbox: no relay supports %s, so this row stays in %r: use PostgreSQL", vendor, self._using)
+        check_dialect(connections[self._using].vendor)
         with transaction.atomic(self._using, savepoint=False) if len(rows) > 1 else nullcontext():
             for row in rows:
                 stored.create(**row._asdict())

@@ -5,6 +5,9 @@ from django.db.models.functions import Now
 
 from trimaran.outbox.database import CLAIMS, ROWS
 
+FEATURES = ["supports_partial_indexes"]
+"""Django creates no table on a database without these, such as a project's second database on MySQL."""
+
 
 class Row(models.Model):
     """A message that the cluster has not confirmed yet."""
@@ -23,6 +26,7 @@ class Row(models.Model):
         """The table and its indexes."""
 
         db_table = ROWS
+        required_db_features = FEATURES
         indexes = [
             models.Index(name=f"{ROWS}_order", fields=["destination", "id"]),
             models.Index(name=f"{ROWS}_uuid", fields=["uuid"]),
@@ -45,3 +49,4 @@ class Claim(models.Model):
         """The table."""
 
         db_table = CLAIMS
+        required_db_features = FEATURES

@@ -8,6 +8,7 @@ from sqlalchemy import Connection, MetaData
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, scoped_session
 
+from trimaran.outbox.database import check_dialect
 from trimaran.outbox.rows import Row
 from trimaran.outbox.sqlalchemy.ordering import lock_changed_rows
 from trimaran.outbox.sqlalchemy.tables import outbox_table
@@ -57,6 +58,7 @@ class AsyncOutbox(AsyncWriter):
 
 
 def _insert(session: Session | Connection, rows: tuple[Row, ...]) -> None:
+    check_dialect((session.get_bind(clause=_INSERT) if isinstance(session, Session) else session).dialect.name)
     if isinstance(session, Session):
         lock_changed_rows(session)
     if len(rows) == 1:

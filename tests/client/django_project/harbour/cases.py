@@ -68,10 +68,21 @@ class ResultTests(Case):
     def test_large_arguments_succeed(self):
         result = self.complete(tasks.echo.enqueue(1, html="x" * 70_000))
         assert (result.return_value, len(result.kwargs["html"]), tasks.RUNS) == (1, 70_000, ["echo"])
+        stored = backend.get_result(result.id)
+        assert stored.return_value == 1
+        assert stored.id in repr(stored)
+        for name in ("args", "kwargs"):
+            with self.assertRaisesMessage(ValueError, "too large to store"):
+                getattr(stored, name)
+
+    def test_large_arguments_of_a_failed_task_are_kept(self):
+        result = self.complete(tasks.flaky.enqueue(0, then="x" * 70_000))
+        assert backend.get_result(result.id).kwargs == {"then": "x" * 70_000}
 
     def test_large_return_value_succeeds_once_and_says_why_it_is_missing(self):
         result = self.complete(tasks.make.enqueue("large"))
         assert (result.status, tasks.RUNS) == ("SUCCESSFUL", ["make"])
+        assert backend.get_result(result.id).args == ["large"]
         with self.assertRaisesMessage(ValueError, "at most 65,536 are stored"):
             _ = result.return_value
 

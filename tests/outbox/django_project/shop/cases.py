@@ -1,3 +1,4 @@
+from functools import partial
 from unittest.mock import patch
 
 import pytest
@@ -70,17 +71,28 @@ class OutboxTests(TasksTestMixin, TestCase):
         assert (self.tasks.relay(), self.tasks.relay("archive")) == (1, 1)
         assert [each["body"] for each in orders.peek()] == ["default", "archive"]
 
-    def test_database_that_no_relay_supports_is_reported(self):
-        with patch.object(connections["archive"], "vendor", "cockroachdb"), self.assertLogs("trimaran") as logs:
+    def test_database_that_no_relay_supports_is_refused(self):
+        with patch.object(connections["archive"], "vendor", "mysql"), pytest.raises(ValueError, match="support mysql"):
             Outbox("archive").send("orders", "sloop")
-        assert "no relay supports cockroachdb" in logs.output[0]
-        assert stored_rows("archive").count() == 1
+        assert stored_rows("archive").count() == 0
 
     def test_migration_matches_the_models(self):
         call_command("makemigrations", "trimaran_outbox", check=True, dry_run=True)
 
 
 class AutocommitTests(TransactionTestCase):
+    databases = {"default", "archive"}
+
+    def test_migration_skips_a_database_like_mysql(self):
+        archive, migrate = connections["archive"], partial(call_command, "migrate", database="archive", verbosity=0)
+        migrate("trimaran_outbox", "zero")
+        with patch.object(archive.features, "supports_partial_indexes", False):
+            migrate()
+            assert archive.introspection.table_names() == ["django_migrations"]
+            migrate("trimaran_outbox", "zero")
+        migrate()
+        assert stored_rows("archive").count() == 0
+
     def test_workflow_is_inserted_whole_or_not_at_all(self):
         app = App()
         step = app.task(name="step")(lambda: None)

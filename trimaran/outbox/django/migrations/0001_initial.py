@@ -21,6 +21,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "trimaran_outbox_claim",
+                "required_db_features": ["supports_partial_indexes"],
             },
         ),
         migrations.CreateModel(
@@ -38,6 +39,7 @@ class Migration(migrations.Migration):
             ],
             options={
                 "db_table": "trimaran_outbox",
+                "required_db_features": ["supports_partial_indexes"],
                 "indexes": [
                     models.Index(fields=["destination", "id"], name="trimaran_outbox_order"),
                     models.Index(fields=["uuid"], name="trimaran_outbox_uuid"),
