@@ -37,6 +37,7 @@ from trimaran.api.http.public_url import PUBLIC_URL, PublicUrl
 from trimaran.api.http.request import SETTINGS
 from trimaran.api.http.server import GuardedRunner, GuardedServer
 from trimaran.api.http.settings import HttpSettings
+from trimaran.api.http.unknown_input import unknown_input_middleware
 from trimaran.api.identity.issuers import ISSUERS, Issuers
 from trimaran.api.monitoring import health
 from trimaran.api.monitoring.metrics import routes as metrics
@@ -49,7 +50,7 @@ from trimaran.api.openapi.document import DESCRIPTION, document
 from trimaran.api.push.allow_list import AllowList
 from trimaran.api.push.own_ports import OwnPorts
 from trimaran.api.push.sender import SENDER, Sender
-from trimaran.api.routes import RIGHTS, ROUTES, SERVED
+from trimaran.api.routes import INPUTS, RIGHTS, ROUTES, SERVED
 from trimaran.api.stream.streams import STREAMS, Streams
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.rollout import StartupGate
@@ -64,7 +65,13 @@ def _openapi(prefix: str) -> msgspec.Raw:
     return msgspec.Raw(msgspec.json.encode(document(ROUTES, prefix)))
 
 
-MIDDLEWARES = (endpoint.aws_middleware, measured, problem_middleware, authentication_middleware(ChainMap(RIGHTS, OPEN)))
+MIDDLEWARES = (
+    endpoint.aws_middleware,
+    measured,
+    problem_middleware,
+    authentication_middleware(ChainMap(RIGHTS, OPEN)),
+    unknown_input_middleware(INPUTS),
+)
 """The middlewares that every request passes, outermost first."""
 
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from trimaran.api.aws import endpoint
 from trimaran.api.gateway.context import CLIENT
+from trimaran.api.http.unknown_input import RouteInput
 from trimaran.api.monitoring import health
 from trimaran.api.monitoring.metrics import routes as metrics
 from trimaran.api.native import (
@@ -119,3 +120,12 @@ OpenAPI cannot describe.
 
 RIGHTS = {(route.method, route.path): route.right for route in SERVED}
 """The minimum right that each route requires."""
+
+INPUTS = {
+    (route.method, route.path): RouteInput(
+        [each["name"] for each in route.parameters if each["in"] == "query"], route.request_type is not None
+    )
+    for route in SERVED
+    if route.path.startswith("/v1/") or route.handler in {each.handler for each in simple.ROUTES}
+}
+"""What each route of the native API reads. Health checks and /metrics ignore the parameters that monitors add."""

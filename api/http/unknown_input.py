@@ -1,0 +1,67 @@
+"""Refuses the query parameters and request bodies that a route would not read.
+
+A mistyped guard, or a `dry_run` in the wrong place, would otherwise be ignored while the request takes full effect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from aiohttp import web
+from aiohttp.typedefs import Handler, Middleware
+
+from trimaran.api.http.problem import invalid
+from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, read_bytes
+
+_EMPTY_BODIES = (b"", b"{}", b"null", b"\x80", b"\xc0")
+"""No body, and an empty object and null in JSON and in MessagePack. HTTP libraries send these for "no arguments"."""
+_NAME_CHARACTERS_MAX = 100
+
+
+class RouteInput(NamedTuple):
+    """What a route reads: the names of its query parameters, and whether it has a request body."""
+
+    parameters: Sequence[str]
+    has_body: bool
+
+
+def unknown_input_middleware(inputs: Mapping[tuple[str, str], RouteInput]) -> Middleware:
+    """Create the middleware that checks the routes in `inputs`, by method and path."""
+
+    @web.middleware
+    async def refuse_unknown_input(request: web.Request, handler: Handler) -> web.StreamResponse:
+        resource = request.match_info.route.resource
+        if resource is not None and (known := inputs.get((request.method, resource.canonical))) is not None:
+            if request.query_string:
+                _check_query(request, known)
+            if request.body_exists and not known.has_body:
+                await _check_empty_body(request, known)
+        return await handler(request)
+
+    return refuse_unknown_input
+
+
+def _check_query(request: web.Request, known: RouteInput) -> None:
+    seen = set[str]()
+    for name, _ in request.query.items():
+        if name not in known.parameters:
+            shown = name[:_NAME_CHARACTERS_MAX].encode(errors="replace").decode()
+            remedy = _describe_parameters(known)
+            if known.has_body:
+                remedy += " Its other options are fields of the request body."
+            raise invalid(shown or "?", "this route has no such query parameter", remedy)
+        if name in seen:
+            raise invalid(name, "this query parameter occurs twice", "Give it once.")
+        seen.add(name)
+
+
+async def _check_empty_body(request: web.Request, known: RouteInput) -> None:
+    if (await read_bytes(request, REQUEST_BODY_BYTES_MAX)).strip() not in _EMPTY_BODIES:
+        raise invalid("$", "this route takes no request body", f"Omit the body. {_describe_parameters(known)}")
+
+
+def _describe_parameters(known: RouteInput) -> str:
+    if not known.parameters:
+        return "This route takes no query parameters."
+    return f"The query parameters of this route are: {', '.join(known.parameters)}."
