@@ -82,7 +82,11 @@ def own_cookie(request: web.Request) -> str:
 
 
 def is_https(request: web.Request) -> bool:
-    """Whether the browser uses HTTPS, to this node or to a proxy."""
+    """Whether the browser uses HTTPS, to this node or to a proxy. A proxy that forwards TCP adds no header."""
+    public = request.app[PUBLIC_URL]
+    is_public = request.headers.get("Origin") == public.origin or request.headers.get("Host") in public.hosts
+    if is_public and public.origin.startswith("https://"):
+        return True
     return first_value(request.headers.get("X-Forwarded-Proto") or request.scheme) == "https"
 
 

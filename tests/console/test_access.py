@@ -179,3 +179,22 @@ async def test_sign_in_without_cookies_says_why_it_failed(visitor: Visitor) -> N
     page = await visitor.send("/sign-in", {"id": ADMIN, "secret": SECRET, "to": "/console/queues"}, Accept="text/html")
     assert "Allow cookies" in page.text
     assert page.form(to="/console/queues")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("public_url", "headers", "is_secure"),
+    [
+        ("https://mq.example", {"Host": "mq.example"}, True),
+        ("https://mq.example", {"Host": "10.0.0.1:7700", "Origin": "https://mq.example"}, True),
+        ("https://mq.example", {"Host": "10.0.0.1:7700"}, False),
+        ("http://mq.example", {"Host": "mq.example", "Origin": "http://mq.example"}, False),
+    ],
+)
+async def test_session_cookie_is_secure_under_an_https_public_url(
+    public_url: str, headers: dict[str, str], is_secure: bool
+) -> None:
+    async with keyed_gateway(public_url=public_url) as node:
+        make_key(node, ADMIN, SECRET, "admin")
+        page = await Visitor(node).send("/sign-in", {"id": ADMIN, "secret": SECRET}, follow=False, **headers)
+    assert {cookie.endswith("; Secure") for cookie in page.headers.getall("Set-Cookie")} == {is_secure}
