@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from math import inf
 from typing import Generic, NamedTuple, TypeVar, cast
 
@@ -76,6 +77,8 @@ class BackgroundTask(Generic[_T]):
 
     `work(pause)` runs in the thread and must call `pause(bytes)` often. That call throttles the task, and raises
     `StoppedError` once the task has been cancelled.
+
+    At a limit on processes, the system refuses new threads. The task then counts as running, and each poll tries again.
     """
 
     def __init__(self, name: str, work: Callable[[Pause], _T], pace: Pace) -> None:
@@ -85,8 +88,17 @@ class BackgroundTask(Generic[_T]):
         self._stopping = threading.Event()
         self._due_s = time.monotonic()
         self._begun_s = 0.0
-        self._thread = threading.Thread(target=self._run, args=(work,), name=name, daemon=True)
-        self._thread.start()
+        self._name = name
+        self._unstarted: Callable[[Pause], _T] | None = work
+        self._thread: threading.Thread | None = None
+        self._try_to_start()
+
+    def _try_to_start(self) -> None:
+        thread = threading.Thread(target=self._run, args=(self._unstarted,), name=self._name, daemon=True)
+        with suppress(RuntimeError):
+            thread.start()
+            self._thread = thread
+            self._unstarted = None
 
     def _run(self, work: Callable[[Pause], _T]) -> None:
         # Only this call may reference `work`: an LMDB transaction in its closure lives as long as any reference to it.
@@ -106,13 +118,16 @@ class BackgroundTask(Generic[_T]):
 
     @property
     def is_running(self) -> bool:
-        """Whether the thread is still running, and may therefore still use its resources."""
-        return self._thread.is_alive()
+        """Whether the task has not finished, and may therefore still use its resources."""
+        if self._unstarted is not None:
+            self._try_to_start()
+            return True
+        return self._thread is not None and self._thread.is_alive()
 
     @property
     def ready(self) -> bool:
         """Whether the task has finished. If it raised an exception, that is re-raised here."""
-        if self._thread.is_alive():
+        if self.is_running:
             return False
         if self._error is not None:
             raise self._error
@@ -121,7 +136,7 @@ class BackgroundTask(Generic[_T]):
     @property
     def result(self) -> _T:
         """The task's result. Valid only when `ready` is true."""
-        assert not self._thread.is_alive(), "the task has not finished"
+        assert not self.is_running, "the task has not finished"
         return cast("_T", self._result)
 
     def close(self) -> None:
@@ -129,5 +144,9 @@ class BackgroundTask(Generic[_T]):
         self._stopping.set()
 
     def join(self) -> None:
-        """Wait for the thread to exit."""
-        self._thread.join()
+        """Wait for the task to finish. One that has got no thread runs in the caller's."""
+        work, self._unstarted = self._unstarted, None
+        if work is not None:
+            self._run(work)
+        elif self._thread is not None:
+            self._thread.join()

@@ -91,3 +91,31 @@ def test_background_task_stops_when_cancelled_and_reraises_errors() -> None:
     failed.join()
     with pytest.raises(ZeroDivisionError):
         assert failed.ready
+
+
+def refuse_threads(patch: pytest.MonkeyPatch) -> None:
+    def start(thread: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    patch.setattr(threading.Thread, "start", start)
+
+
+@pytest.mark.parametrize("poll", [lambda task: task.ready, lambda task: not task.is_running])
+def test_task_waits_while_the_system_refuses_a_thread(monkeypatch: pytest.MonkeyPatch, poll) -> None:
+    ran = threading.Event()
+    with monkeypatch.context() as patch:
+        refuse_threads(patch)
+        task = BackgroundTask("test", lambda pause: ran.set(), UNTHROTTLED)
+        assert not poll(task)
+        assert not ran.is_set()
+    poll(task)
+    assert ran.wait(30)
+    task.join()
+    assert poll(task)
+
+
+def test_task_without_a_thread_runs_when_it_is_joined(monkeypatch: pytest.MonkeyPatch) -> None:
+    refuse_threads(monkeypatch)
+    task = BackgroundTask("test", lambda pause: 7, UNTHROTTLED)
+    task.join()
+    assert (task.ready, task.result) == (True, 7)
