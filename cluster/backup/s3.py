@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Literal
 from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import S3Store
 
-from trimaran.cluster.backup.errors import PermanentError
+from trimaran.cluster.backup.errors import BackupError, PermanentError
 from trimaran.cluster.backup.s3_errors import CREATE, demands_checksum, explain, summary
 from trimaran.common.pem import as_ascii
 
@@ -105,10 +105,14 @@ class Bucket:
 
     def create(self, path: str, content: bytes) -> bool:
         """Like `put`, but only if the path is free. A retry after a lost response also finds it taken."""
-        with self._explained(CREATE, path), suppress(AlreadyExistsError):
-            self._upload(path, content, "create")
-            return True
-        return False
+        for _ in range(1 + _RETRIES_MAX):
+            with self._explained(CREATE, path), suppress(AlreadyExistsError):
+                self._upload(path, content, "create")
+                return True
+            # obstore raises the same error for S3's 409, which means that a concurrent request prevented the write.
+            if self.get(path) is not None:
+                return False
+        raise BackupError(f"{self.location}/{path} cannot be written: S3 keeps reporting a conflict; try again")
 
     def get(self, path: str) -> memoryview | None:
         """Return an object's content, or None if it does not exist."""
@@ -133,9 +137,15 @@ class Bucket:
 
     def delete(self, paths: Sequence[str]) -> None:
         """Delete objects. A missing object is not an error."""
-        if paths:
-            with self._explained("delete", paths[0]), suppress(FileNotFoundError):
-                self._store.delete(list(paths))
+        if not paths:
+            return
+        with self._explained("delete", paths[0]), suppress(FileNotFoundError):
+            self._store.delete(list(paths))
+            return
+        # Without bulk deletes, obstore stops at the first object for which the service answers 404.
+        for path in paths:
+            with self._explained("delete", path), suppress(FileNotFoundError):
+                self._store.delete(path)
 
 
 def _read_ca_bundle() -> tuple[bytes, str]:

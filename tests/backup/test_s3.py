@@ -120,6 +120,32 @@ def test_s3_manifest_is_created_only_once(url):
     assert (bucket.get("c/points/1"), bucket.get("c/points/2"), bucket.folders()) == (b"first", None, ["c"])
 
 
+def test_s3_conditional_write_is_repeated_after_a_conflict(server, url):
+    conflicts = [("409 Conflict", "ConditionalRequestConflict")] * 2
+    server.policy = lambda environ: conflicts.pop() if environ["REQUEST_METHOD"] == "PUT" and conflicts else None
+    bucket = Bucket(url, STALL_TIMEOUT_S * 10)
+    assert bucket.create("c/points/1", b"first")
+    assert bucket.get("c/points/1") == b"first"
+
+
+def test_s3_endless_conflict_is_an_error_and_not_a_taken_path(server, url):
+    conflict = ("409 Conflict", "ConditionalRequestConflict")
+    server.policy = lambda environ: conflict if environ["REQUEST_METHOD"] == "PUT" else None
+    with pytest.raises(BackupError, match="c/points/1"):
+        Bucket(url, STALL_TIMEOUT_S * 10).create("c/points/1", b"first")
+
+
+def test_s3_single_deletes_continue_after_a_missing_object(server, url, monkeypatch):
+    monkeypatch.setenv("AWS_DISABLE_BULK_DELETE", "true")
+    bucket = Bucket(url)
+    paths = [f"c/bodies/{number:02}" for number in range(40)]
+    for path in paths[1:]:
+        bucket.put(path, b"x")
+    server.fault = lambda method, path: "404 Not Found" if path.endswith(paths[0]) else None
+    bucket.delete(paths)
+    assert bucket.sizes("c/bodies") == {}
+
+
 @pytest.mark.extended
 def test_s3_stall_fails_the_backup_but_not_the_cluster(single, server, url, tmp_path):
     sent = single.produce("q", 3)
