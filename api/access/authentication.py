@@ -245,7 +245,10 @@ async def identify(request: web.Request, right: Right) -> Grant:
         key = await _verify_signature(request, cache, key_set)
         return Grant(key, key_set.error, key_set.throttle, key_set.changed_index)
     if scheme == "bearer":
-        remedy = "Exchange an OIDC token at POST /v1/temporary-keys, and send the resulting key by HTTP Basic."
+        remedy = (
+            "Send an access key's id and secret by HTTP Basic, as user name and password. "
+            "Exchange an OIDC token for such a key at POST /v1/temporary-keys."
+        )
         raise _unauthorized("The Authorization scheme is not supported.", remedy)
     raise _unauthorized(
         "The Authorization scheme is not supported." if authorization else "The request has no access key."

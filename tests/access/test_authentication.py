@@ -138,7 +138,7 @@ async def test_authentication_grants_charges_and_notes_the_key(node, is_signed):
     [
         ({}, "has no access key", 0),
         ({"Authorization": "Digest a"}, "not supported.*AWS Signature", 0),
-        ({"Authorization": "Bearer a"}, "not supported.*Exchange an OIDC token", 0),
+        ({"Authorization": "Bearer a"}, "not supported.*access key.*HTTP Basic.*OIDC token", 0),
         ({"Authorization": "Basic YQ=="}, "malformed", 0),
         ({"Authorization": basic(ADMIN, SECRET) + "!"}, "malformed", 0),
         ({"Authorization": basic(ADMIN, SECRET[:-1])}, "secret is wrong", 1),
