@@ -1,7 +1,7 @@
 # This file only calls the Makefile's targets, so that every step can be repeated on any Linux machine.
 name: CI
 
-on: push
+on: [push, pull_request]
 
 permissions:
   contents: read
