@@ -254,7 +254,7 @@ def _progress(response: Status, node: NodeStatus) -> str:
 def _removed(name: str) -> str:
     return (
         f"{name} is removed. Stop it, and take it out of the other nodes' --peers: otherwise an empty node "
-        "could form a second cluster with removed nodes"
+        "could form a second cluster with removed nodes. If it ran the backups, start them on another node"
     )
 
 
