@@ -12,7 +12,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from trimaran.api.http.problem import invalid
-from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, read_bytes
+from trimaran.api.http.request import READ_METHODS, REQUEST_BODY_BYTES_MAX, choice, read_bytes
 
 _EMPTY_BODIES = (b"", b"{}", b"null", b"\x80", b"\xc0")
 """No body, and an empty object and null in JSON and in MessagePack. HTTP libraries send these for "no arguments"."""
@@ -45,7 +45,10 @@ def unknown_input_middleware(inputs: Mapping[tuple[str, str], RouteInput]) -> Mi
 def _check_query(request: web.Request, known: RouteInput) -> None:
     seen = set[str]()
     for name, _ in request.query.items():
-        if name not in known.parameters:
+        if name == "consistency" and request.method in READ_METHODS:
+            # Any read may allow stale data. A route that cannot use its own replica gives the newest data instead.
+            choice(request, name, "linearizable", "local")
+        elif name not in known.parameters:
             shown = name[:_NAME_CHARACTERS_MAX].encode(errors="replace").decode()
             remedy = _describe_parameters(known)
             if known.has_body:

@@ -13,7 +13,7 @@ from trimaran.api.http.fields import Count
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import RequestBody, read, respond
 from trimaran.api.openapi.examples import Example
-from trimaran.api.openapi.route import KEY, Route, Section, put_responses
+from trimaran.api.openapi.route import AFTER_NAME, KEY, Route, Section, put_responses
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.rights import Right
@@ -68,7 +68,9 @@ class QuotasOut(msgspec.Struct):
 async def list_quotas(request: web.Request) -> web.Response:
     """List quotas and their usage."""
     outcome = (await submit(request, ListQuotas())).outcome
-    return respond(request, QuotasOut([_quota(*each) for each in zip(outcome.quotas, outcome.used, strict=True)]))
+    after = request.query.get("after", "")
+    found = zip(outcome.quotas, outcome.used, strict=True)
+    return respond(request, QuotasOut([_quota(quota, used) for quota, used in found if quota.pattern > after]))
 
 
 async def read_quota(request: web.Request) -> PutQuota:
@@ -113,7 +115,7 @@ def _quota(quota: Quota, usage: Usage) -> QuotaOut:
 
 
 ROUTES = Section.ACCESS.routes(
-    Route("GET", "/v1/quotas", list_quotas, Right.ADMINISTER, None, {200: QuotasOut}),
+    Route("GET", "/v1/quotas", list_quotas, Right.ADMINISTER, None, {200: QuotasOut}, [AFTER_NAME]),
     Example("/v1/quotas"),
     Route("PUT", "/v1/quotas/{pattern}", put_quota, Right.ADMINISTER, QuotaIn, put_responses(QuotaPutOut), [KEY]),
     Example("/v1/quotas/yard-*", {"queues": 50}, 201),

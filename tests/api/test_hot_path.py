@@ -355,7 +355,8 @@ async def test_hot_path_does_not_mistake_the_end_of_a_head_for_a_request(node: G
         client = RawClient(*streams)
         await client.ask(SEND())
         await client.ask(HEALTH + b"GET /v1/queues/jobs HTTP/1.1\r\nX-Swallowed: ")
-        assert b'"queue":"jobs"' in (await client.ask(SEND()))[1]
+        # The send's request line is swallowed, so its body goes to the GET.
+        assert b"takes no request body" in (await client.ask(SEND()))[1]
 
 
 async def test_hot_path_ack_in_several_batches_uses_one_idempotency_key(

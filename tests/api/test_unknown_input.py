@@ -65,5 +65,11 @@ async def test_known_parameter_and_empty_body_are_accepted(node: Gateway, query:
     assert await depth(node) == 0
 
 
+async def test_any_read_may_allow_stale_data(node: Gateway) -> None:
+    assert (await ask(node, "GET", "/v1/cluster?consistency=local")).status == 200
+    assert (await ask(node, "GET", "/v1/cluster?consistency=locale")).status == 400
+    assert (await ask(node, "POST", f"{JOBS}/purge?consistency=local")).status == 400
+
+
 async def test_health_check_ignores_the_parameters_of_a_monitor(node: Gateway) -> None:
     assert (await ask(node, "GET", "/healthz?_=1700000000")).status == 200

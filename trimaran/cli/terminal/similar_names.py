@@ -65,8 +65,7 @@ def similar_name(get: Callable[[str], dict[str, Any]], path: str, field: str, na
     after = ""
     for _ in range(PAGES_MAX):
         page = get(f"{path}?after={quote(after, safe='')}")[path.rpartition("/")[2]]
-        # A route without paging ignores `after`, and returns the same list again.
-        if not page or page[-1][field] == after:
+        if not page:
             break
         names |= {each[field].lower(): each[field] for each in page if each[field] != name}
         after = page[-1][field]
