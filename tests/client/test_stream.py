@@ -73,7 +73,7 @@ async def test_stream_carries_sends_publishes_deliveries_and_settling(queue, lin
     await (await client.topic("t").create()).subscribe(queue)
     assert await queue.send(1, idempotency_key="é k") == await client.queue("q", int).send(1, idempotency_key="é k")
     assert await queue.client.topic("t", int).publish(2) == ["q"]
-    async with aclosing(queue.receive()) as messages:
+    async with aclosing(queue.receive(lease=30)) as messages:
         first = await anext(messages)
         await first.note("half way")
         await first.dead_letter()
@@ -138,7 +138,7 @@ async def test_request_in_flight_on_a_failing_stream_takes_effect_once(queue, li
 
 @pytest.mark.parametrize("fault", ["disconnect", "freeze"])
 async def test_subscription_moves_to_another_node(queue, link, node, step, fault):
-    consuming = asyncio.create_task(anext(messages := queue.receive()))
+    consuming = asyncio.create_task(anext(messages := queue.receive(lease=30)))
     await node.client.waiting.wait()
     if fault == "freeze":
         link.is_cut = True

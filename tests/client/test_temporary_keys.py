@@ -181,7 +181,7 @@ async def test_long_poll_that_ends_with_its_key_continues_for_the_remaining_wait
         if in_query:
             await client.request("GET", "/v1/queues/jobs/await?key=wait_ms=1&wait_ms=20000")
         else:
-            assert await client.queue("jobs").receive_batch(wait=20) == []
+            assert await client.queue("jobs").receive_batch(wait=20, lease=30) == []
     waits_ms, keys, idempotency_keys = zip(*polls, strict=True)
     assert (waits_ms, len(set(keys)), len(set(idempotency_keys))) == ((20_000, 12_999, 5998), 3, 1)
 
