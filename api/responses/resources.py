@@ -152,6 +152,7 @@ class HistoryOut(TypedDict):
     webhook_id: NotRequired[str]
     failed_response: NotRequired[FailedResponseOut]
     traceback: NotRequired[str]
+    task: NotRequired[str]
 
 
 class ReasonOut(TypedDict):

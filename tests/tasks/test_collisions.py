@@ -1,80 +1,131 @@
-"""Unique keys and task names that collide: a warning by default, and the options that prevent it."""
+"""An id, a key or a name of one task never stands for another's."""
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
-from trimaran import AccessDenied
-from trimaran.client.nodes import Nodes
-from trimaran.tasks import App
+from trimaran import NotFound
+from trimaran.tasks import App, DeadLetter, current_task
 from trimaran.testing import InMemoryCluster
 
 pytestmark = pytest.mark.slow
 
-
-def unique(app, name, key="user 7"):
-    return app.task(name=name)(lambda: name).using(key=key, unique=True)
+METHODS = ("status", "progress", "why", "history", "cancel", "result")
 
 
-async def test_unique_per_task_collapses_only_jobs_of_the_same_task():
-    app = App(unique_per_task=True)
-    tasks = [unique(app, "a", "b:c"), unique(app, "b", "b:c"), unique(app, "a:b", "c")]
+def named(app, name):
+    return app.task(name=name)(lambda: name)
+
+
+@pytest.mark.parametrize("tail", ["", "x" * 125], ids=["short", "longest"])
+@pytest.mark.parametrize("option", ["key", "dedup_id"])
+async def test_unique_key_and_dedup_id_collapse_only_jobs_of_the_same_task(option, tail):
+    app = App(queues={"tasks": {"dedup_window": 60}})
+    texts = {"a": "b:c", "b": "b:c", "a:b": "c", "d" * 100: "c"}
+    tasks = [named(app, name).using(**{option: text + tail}, unique=option == "key") for name, text in texts.items()]
     async with InMemoryCluster(app, worker=False) as client:
         jobs = [await task.aenqueue() for task in tasks]
         assert [job.id for job in await app.aenqueue_batch(task.bind() for task in tasks)] == [job.id for job in jobs]
         await client.run_until_idle()
-        assert [await job.result(0) for job in jobs] == ["a", "b", "a:b"]
+        assert [await job.result(0) for job in jobs] == list(texts)
 
 
-@pytest.mark.parametrize("how", ["batch", "other producer", "no right to read"])
-async def test_unique_key_of_another_task_logs_one_warning(how, caplog, monkeypatch):
-    monkeypatch.setattr("trimaran.tasks.unique.LOOKUP_TIMEOUT_S", 30)
-    app, request, refused = App(), Nodes.request, []
-    reindex, invoice = unique(app, "reindex"), unique(app, "invoice")
+@pytest.mark.parametrize("in_batch", [False, True])
+async def test_unique_key_finds_a_waiting_job_of_its_task_that_has_the_plain_key(in_batch):
+    app = App()
+    charge, ship = (named(app, name).using(key="order 7", unique=True) for name in ("charge", "ship"))
 
-    async def as_producer(nodes, method, path, *args, **options):
-        if method == "GET" and "/messages/" in path:
-            refused.append(path)
-            raise AccessDenied(403, {})
-        return await request(nodes, method, path, *args, **options)
+    async def enqueue(task):
+        return (await app.aenqueue_batch([task.bind()]))[0] if in_batch else await task.aenqueue()
 
-    if how == "no right to read":
-        monkeypatch.setattr(Nodes, "request", as_producer)
     async with InMemoryCluster(app, worker=False) as client:
-        if how == "other producer":
-            first = await client.queue("tasks").send('{"task": "reindex"}', key="user 7")
-        else:
-            (first,) = {(await reindex.aenqueue()).id for _ in range(2)}
-        for _ in range(2):
-            job = (await app.aenqueue_batch([invoice.bind()]))[0] if how == "batch" else await invoice.aenqueue()
-            assert job.id == first
-    (warning,) = [line for line in caplog.messages if "unique_per_task" in line]
-    assert warning.startswith("task invoice was not enqueued, because job 1 of task reindex")
-    assert len(refused) == (how == "no right to read")
+        first = await client.queue("tasks").send('{"task":"charge","arguments":{}}', key="order 7", unique=True)
+        assert (await enqueue(charge)).id == first
+        shipped = await enqueue(ship)
+        await client.run_until_idle()
+        assert await shipped.result(0) == "ship"
+        assert (await enqueue(charge)).id > shipped.id
+
+
+async def test_unique_job_sees_the_key_that_it_was_given():
+    app = App()
+    task = app.task(name="render")(lambda: current_task().key)
+    async with InMemoryCluster(app):
+        for unique in (False, True):
+            assert await (await task.using(key="render:7", unique=unique).aenqueue()).result(20) == "render:7"
+
+
+@pytest.mark.parametrize("state", ["delayed", "succeeded", "too large", "dead", "moved"])
+@pytest.mark.parametrize("role", ["manager", "producer"])
+async def test_job_handle_of_another_task_finds_nothing(state, role):
+    app = App(queues={"tasks": {"history": 3600, "dead_letter_queue": "dead" if state == "moved" else None}})
+    render = named(app, "render")
+
+    @app.task
+    def reset_link() -> str:
+        if state in ("dead", "moved"):
+            raise DeadLetter("secret")
+        return "secret" * (20_000 if state == "too large" else 1)
+
+    async with InMemoryCluster(app, worker=False, grants=["manager:*"]) as client:
+        await client.run_until_idle()
+        key = await client.request("POST", "/v1/keys", {"grants": [{"roles": [role], "queues": ["tasks"]}]})
+        worker_key, app.key = app.key, f"{key['id']}:{key['secret']}"
+        app.connect(client.url)
+        job = await reset_link.using(delay=60 if state == "delayed" else 0).aenqueue()
+        own_key, app.key = app.key, worker_key
+        await client.run_until_idle()
+        app.key = own_key
+        status = await job.status()
+        for method in METHODS:
+            with pytest.raises(NotFound, match="render has no job"):
+                await getattr(render.ajob(job.id), method)()
+        own = reset_link.ajob(job.id)
+        assert (await own.status(), await own.history()) == (status, await job.history())
+        if state == "succeeded":
+            assert await own.result(0) == "secret"
+
+
+async def test_job_handle_reads_an_unmarked_result_and_a_marked_one_is_plain_json():
+    app = App()
+    render = named(app, "render")
+    async with InMemoryCluster(app, worker=False) as client:
+        queue = client.queue("tasks")
+        unmarked = await render.aenqueue()
+        await (await queue.receive_batch())[0].ack('"7.mp4"')
+        assert await render.ajob(unmarked.id).result(0) == "7.mp4"
+        marked = await render.aenqueue()
+        await client.run_until_idle()
+        assert json.loads((await queue.wait_for(marked.id))["note"]) == "render"
 
 
 @pytest.mark.parametrize(
     "source",
     [
-        "def f(): ...\napp.task(cron='0 9 * * *')(f)\nlast = app.task(cron='0 17 * * *')(f)",
-        "for _ in range(2):\n    @app.task\n    def f(): ...\nlast = f",
-        "@app.task\ndef f(): ...\n@app.task\ndef f(): ...\nlast = f",
+        "def f(): ...\napp.task(cron='0 9 * * *')(f)\napp.task(cron='0 17 * * *')(f)",
+        "for _ in range(2):\n    @app.task\n    def f(): ...",
+        "@app.task\ndef f(): ...\n@app.task\ndef f(): ...",
     ],
     ids=["two crons", "loop", "copied function"],
 )
-def test_second_registration_warns_or_raises(source, caplog):
-    module = {"app": App(), "__name__": "shop"}
-    exec(source, module)
-    assert module["app"].tasks == {"f": module["last"]}
-    assert ["strict_names=True" in line for line in caplog.messages] == [True]
+def test_second_registration_raises(source):
     with pytest.raises(ValueError, match="already registered"):
-        exec(source, {"app": App(strict_names=True), "__name__": "shop"})
+        exec(source, {"app": App(), "__name__": "shop"})
 
 
-def test_second_registration_by_a_cell_that_runs_again_is_silent(caplog):
-    app = App(strict_names=True)
+def test_second_registration_by_code_that_runs_again_replaces_the_first():
+    app = App()
     notebook = {"app": app, "__name__": "__main__"}
-    exec("def g(): ...", notebook)
+    exec("def g(): ...\ndef make(): return lambda: 1", notebook)
     for _ in range(2):
-        exec("@app.task\ndef f(): ...\ntask = app.task(g)", notebook)
-    assert (app.tasks, caplog.messages) == ({"f": notebook["f"], "g": notebook["task"]}, [])
+        exec("@app.task\ndef f(): ...\ntask = app.task(g)\nmade = app.task(name='made')(make())", notebook)
+    assert app.tasks == {"f": notebook["f"], "g": notebook["task"], "made": notebook["made"]}
+
+
+def test_second_registration_of_the_same_function_and_options_is_allowed():
+    app = App()
+    for _ in range(2):
+        task = app.task(every=60)(test_second_registration_by_code_that_runs_again_replaces_the_first)
+    assert [schedule.task for schedule in app.schedules] == [task]

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
 import random
+from contextlib import asynccontextmanager
 
 import pytest
 
 from tests.waiting import eventually
 from trimaran.cluster.leader.cron import parse_cron, unwrap_ranges
 from trimaran.common.cron_syntax import ScheduleError
-from trimaran.tasks import App
+from trimaran.tasks import App, Worker, current_task
 from trimaran.tasks.schedules import sync_schedules
 from trimaran.tasks.timing import schedule_times
 from trimaran.testing import InMemoryCluster
@@ -34,6 +37,9 @@ def app_with(*names, queue="tasks", **timing):
         ({"cron": "0 0 30 2 *"}, "is invalid"),
         ({"cron": "@daily", "time_zone": "Europe/Berlim"}, "did you mean Europe/Berlin"),
         ({"every": 0.5}, "from a second to a year"),
+        ({"every": 60, "cron": "0 3 * * *"}, "only one of them"),
+        ({"every": 86400, "time_zone": "America/New_York"}, "only to cron"),
+        ({"time_zone": "America/New_York"}, "only to cron"),
     ],
 )
 def test_mistyped_timing_raises_at_the_decorator(timing, message):
@@ -92,15 +98,78 @@ async def test_paused_schedule_stays_paused_and_is_written_only_if_it_differs(mo
         assert (info["paused"], info["every_ms"]) == (True, 60_000)
 
 
-async def test_schedule_of_a_removed_task_is_reported_and_kept(caplog):
+def release(url, runs, **options):
+    """Return one release of an application with the task `digest`."""
+    app = App(url)
+    app.task(name="digest", **options)(lambda: runs.append(current_task().queue))
+    return app
+
+
+@asynccontextmanager
+async def working(app):
+    worker = Worker(app)
+    running = asyncio.create_task(worker.run())
+    try:
+        yield
+    finally:
+        worker.stop()
+        await running
+
+
+async def has_count(client, queue, state, count=1):
+    async def check():
+        return (await client.queue(queue).info())[state] == count
+
+    await eventually(check, f"{queue} has {count} {state}", 20)
+
+
+@pytest.mark.parametrize("has_other_release", [True, False])
+async def test_job_of_a_schedule_that_the_worker_lacks_waits_for_another_release(has_other_release, monkeypatch):
+    runs = []
     async with InMemoryCluster() as client:
-        await sync_schedules(app_with("old", "kept"), client)
-        await sync_schedules(app_with("theirs", queue="other"), client)
-        await client.schedule("by-hand").create(client.queue("tasks"), '{"task": "old"}', every=60)
-        await sync_schedules(app_with("kept"), client)
-        assert len((await client.request("GET", "/v1/schedules"))["schedules"]) == 4
-    (warning,) = caplog.messages
-    assert warning.endswith("trimaran schedules delete tasks-old")
+        periodic, plain = release(client.url, runs, every=3600), release(client.url, runs)
+        await periodic.create_queue(client.queue("tasks"))
+        await sync_schedules(periodic, client)
+        async with working(plain):
+            await client.advance_time(3600)
+            await has_count(client, "tasks", "delayed")
+            if not has_other_release:
+                monkeypatch.setattr("trimaran.tasks.execution.DEPLOYMENT_S", -math.inf)
+                await client.advance_time(30)
+                await has_count(client, "tasks", "dead")
+                assert "schedules delete tasks-digest" in (await client.queue("tasks").wait_for(1))["reason"]
+        assert runs == []
+        assert (await client.schedule("tasks-digest").info())["sent"] == 1
+        if has_other_release:
+            async with working(periodic):
+                await client.advance_time(30)
+                await eventually(lambda: runs == ["tasks"], "the other release runs the job", 20)
+
+
+async def test_moved_periodic_task_runs_once_for_each_occurrence():
+    runs = []
+    async with InMemoryCluster() as client:
+        old = release(client.url, runs, every=3600)
+        await old.create_queue(client.queue("tasks"))
+        await sync_schedules(old, client)
+        await client.advance_time(3600)
+        await has_count(client, "tasks", "ready")
+        async with working(release(client.url, runs, every=3600, queue="mails")):
+            await eventually(lambda: runs == ["tasks"], "the job from before the move runs", 20)
+            await has_count(client, "tasks", "leased", 0)
+            await client.advance_time(3600)
+            await has_count(client, "tasks", "delayed")
+            await eventually(lambda: len(runs) > 1, "the next occurrence runs", 20)
+    assert runs == ["tasks", "mails"]
+
+
+async def test_schedule_that_no_worker_created_runs_a_task_that_is_not_periodic():
+    runs = []
+    async with InMemoryCluster(release(None, runs)) as client:
+        await client.schedule("by-hand").create(client.queue("tasks"), '{"task": "digest"}', every=60)
+        await client.advance_time(60)
+        await client.run_until_idle()
+    assert runs == ["tasks"]
 
 
 async def test_tasks_with_similar_names_get_separate_schedules():

@@ -1,5 +1,6 @@
-"""What an application declares takes effect, or causes one warning with a command that works."""
+"""What an application declares takes effect, or is refused with a command that works."""
 
+import asyncio
 import logging
 import re
 import shlex
@@ -110,8 +111,8 @@ def test_dead_letter_queue_is_consumed_if_it_is_named(named_by):
     assert "orders-dead" in Worker(app, queues=["orders-dead"] if named_by == "flag" else [])._queues
 
 
-def test_settings_that_the_key_cannot_apply_cause_one_warning_with_a_command(file, warnings, operator):
-    declared = {"concurrency_max": 1, "lease": 1.5, "retention": 3600, "tags": {"team": "it's ours"}}
+def test_harmless_settings_that_the_key_cannot_apply_cause_one_warning_with_a_command(file, warnings, operator):
+    declared = {"lease": 1.5, "retention": 3600, "tags": {"team": "it's ours"}}
     app, _ = shop(queues={"orders": declared})
     definitions = file("[queues.orders]\nretention = '1h'\ntags = { owner = 'operations' }")
     with InMemoryCluster(app, grants=APP_KEY, definitions=definitions) as client:
@@ -123,6 +124,23 @@ def test_settings_that_the_key_cannot_apply_cause_one_warning_with_a_command(fil
         settings = client.queue("orders").info()["settings"]
     assert not differences(settings, encode_settings(declared))
     assert settings["tags"]["owner"] == "operations"
+
+
+@pytest.mark.parametrize(
+    ("queue", "setting", "value"),
+    [
+        ("orders", "fifo", True),
+        ("orders", "concurrency_max", 1),
+        ("orders", "retention", 3600),
+        ("orders-dead", "retention", 3600),
+    ],
+)
+def test_settings_that_the_key_cannot_apply_stop_the_start(queue, setting, value, file):
+    app, _ = shop(queues=DEAD_LETTERS | {queue: {setting: value}})
+    definitions = file("[queues.orders]\ndead_letter_queue = 'orders-dead'\n[queues.orders-dead]")
+    cluster = InMemoryCluster(app, grants=APP_KEY, definitions=definitions)
+    with pytest.raises(AccessDenied, match=f"trimaran queues set {queue} {setting}="):
+        cluster.__enter__()
 
 
 def test_missing_queue_stops_the_start_with_a_command_that_creates_it(operator):
@@ -139,8 +157,12 @@ def test_missing_queue_stops_the_start_with_a_command_that_creates_it(operator):
 
 def test_missing_dead_letter_queue_causes_one_warning(file, warnings):
     app, ship = shop(queues=DEAD_LETTERS)
-    with InMemoryCluster(app, grants=APP_KEY, definitions=file("[queues.orders]")):
-        assert ship.enqueue(1).result(timeout=60) == 1
+    definitions = file("[queues.orders]\ndead_letter_queue = 'orders-dead'\n[queues.orders-dead]")
+    with InMemoryCluster(app, worker=False, grants=APP_KEY, definitions=definitions) as client:
+        client.queue("orders-dead").delete()
+        job = ship.enqueue(1)
+        client.run_until_idle()
+        assert job.result(timeout=60) == 1
     assert sum("trimaran queues create orders-dead" in each for each in warnings()) == 1
 
 
@@ -174,17 +196,18 @@ def test_worker_needs_a_default_queue_that_a_task_uses(file):
 
 
 @pytest.mark.parametrize("times", [{"every": 90.5}, {"cron": "0 9 * * MON-FRI", "time_zone": "Europe/Berlin"}])
-def test_schedule_that_the_key_cannot_store_causes_one_warning_with_a_command(times, file, warnings, operator):
+def test_schedule_that_the_key_cannot_store_stops_the_start_with_a_command(times, file, warnings, operator):
     app, _ = shop()
-    app.task(queue="orders", name="sweep", **times)(lambda: None)
     grants = [*APP_KEY, "viewer:schedules/orders-*"]
     with InMemoryCluster(app, worker=False, grants=grants, definitions=file("[queues.orders]")) as client:
-        in_background(sync_schedules(app, app.client.core))  # the second time, after the cluster's start
+        app.task(queue="orders", name="sweep", **times)(lambda: None)
+        with pytest.raises(AccessDenied, match="schedule orders-sweep is missing") as denied:
+            in_background(asyncio.wait_for(Worker(app).run(), 10))
+        in_background(sync_schedules(app, app.client.core, ["other"]))
         (warning,) = warnings()
-        assert "schedule orders-sweep is missing" in warning
-        operator(client, warning.partition("run: ")[2])
+        operator(client, re.search(r"`(.*)`", str(denied.value))[1])
         app.logged_warnings.clear()
-        in_background(sync_schedules(app, app.client.core))
+        in_background(sync_schedules(app, app.client.core, ["orders"]))
     assert warnings() == [warning], "a current schedule causes no warning"
 
 
@@ -272,13 +295,19 @@ def test_test_cluster_reports_a_key_that_cannot_receive(file):
         cluster.__enter__()
 
 
-@pytest.mark.parametrize("is_declared", [True, False])
-def test_periodic_task_in_a_fifo_queue_causes_a_warning(is_declared, file, warnings):
-    app, _ = shop(queues={"orders": {"fifo": True}} if is_declared else {})
-    app.task(queue="orders", name="sweep", every=60)(lambda: None)
-    with InMemoryCluster(app, definitions=None if is_declared else file("[queues.orders]\nfifo = true")):
-        (warning,) = warnings()
-    assert "periodic task sweep never runs" in warning
+@pytest.mark.parametrize("created_by", ["worker", "operator", "needs"])
+def test_periodic_task_in_a_fifo_queue_runs(created_by, file, needs):
+    app, _ = shop(queues={} if created_by == "operator" else {"orders": {"fifo": True}})
+    app.task(queue="orders", name="sweep", every=60)(lambda: app.runs.append("sweep"))
+    options = {}
+    if created_by == "operator":
+        options = {"definitions": file("[queues.orders]\nfifo = true")}
+    elif created_by == "needs":
+        options = {"definitions": file(needs(app)), "grants": grants_of(needs(app, "--grants worker"))}
+    with InMemoryCluster(app, **options) as client:
+        client.advance_time(60)
+        client.run_until_idle()
+    assert app.runs == ["sweep"]
 
 
 def test_printed_grants_are_enough_and_cause_no_warning(needs, file, warnings):

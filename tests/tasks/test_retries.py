@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import datetime, timedelta
 
 import pytest
@@ -45,10 +46,12 @@ async def test_attempts_of_each_task_are_honoured_on_a_shared_queue():
         ({}, {}, {}, 7),
         ({}, {}, {"attempts": 5}, 5),
         ({"backoff": {"base_ms": 1000}}, {}, {}, 7),
-        ({}, {"attempts_max": 0}, {}, None),
+        ({"attempts_max": 5}, {}, {}, 5),
+        ({}, {"attempts_max": 0}, {}, 7),
+        ({}, {"backoff": None}, {}, None),
     ],
 )
-async def test_queue_without_a_retry_policy_gets_a_backoff_but_no_limit(stored, given, options, runs, caplog):
+async def test_queue_without_a_backoff_gets_one_but_no_limit(stored, given, options, runs):
     app = App(queues={"tasks": given})
     predictions = []
 
@@ -66,7 +69,6 @@ async def test_queue_without_a_retry_policy_gets_a_backoff_but_no_limit(stored, 
         await client.run_until_idle(delayed=True)
         assert (await client.queue("tasks").info())["dead"] == (runs == 5)
     assert predictions == ([True] * 4 + [False] if runs == 5 else [True] * 7)
-    assert caplog.text.count("set attempts_max of tasks") == (not (stored or given or options))
 
 
 async def test_attempts_raise_the_limit_of_an_existing_queue_for_that_task_only():
@@ -142,7 +144,10 @@ def test_backoff_doubles_up_to_ten_minutes_and_survives_a_broken_function():
 
 @pytest.mark.parametrize(
     "options",
-    [{"attempts": 0}, {"attempts": 1001}, {"attempts": True}, {"backoff": -1}, {"timeout": 0}, {"retry_on": "OSError"}],
+    [
+        *({"attempts": 0}, {"attempts": 1001}, {"attempts": True}, {"backoff": -1}, {"timeout": 0}),
+        *({"retry_on": "OSError"}, {"retry_on": asyncio.sleep}, {"backoff": asyncio.sleep}),
+    ],
 )
 def test_invalid_retry_option_raises_at_the_decorator(options):
     app = App()

@@ -501,7 +501,7 @@ async def test_context_of_a_failure_hook_does_not_reach_the_next_job_of_a_task_p
 
 
 @extended
-async def test_required_start_hook_that_fails_costs_no_attempt_in_any_process(work):
+async def test_start_hook_that_fails_costs_no_attempt_in_any_process(work):
     outage, job = work.directory / "database is down", await unruly.quick.aenqueue()
     outage.touch()
     work.start()
@@ -518,6 +518,21 @@ async def test_required_start_hook_that_fails_costs_no_attempt_in_any_process(wo
     outage.unlink()
     await work.client.advance_time(10)
     assert await result(apart) == 1
+
+
+@extended
+@pytest.mark.parametrize("process", ["worker process", "task process"])
+async def test_start_hook_that_keeps_failing_in_later_processes_stops_the_worker(work, process):
+    work.start()
+    pid = await result(await unruly.quick.aenqueue())
+    (work.directory / "database is down").touch()
+    if process == "worker process":
+        os.kill(pid, signal.SIGTERM)
+    else:
+        await unruly.app.aenqueue_batch([unruly.measures.bind("x")] * 5)
+    await eventually(lambda: work.processes[-1].poll() is not None, "the worker has exited", 90)
+    assert work.processes[-1].poll() == 1
+    assert "a start hook failed" in work.log
 
 
 @pytest.mark.parametrize(

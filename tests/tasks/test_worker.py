@@ -105,7 +105,7 @@ async def test_hooks_run_in_order_and_a_failing_hook_affects_nothing(app, caplog
     def raises(*_):
         raise Abort
 
-    for register in (app.on_start, app.on_stop, app.on_failure):
+    for register in (app.on_stop, app.on_failure):
         register(exits)
         register(raises)
     app.on_start(lambda: events.append("start"))
@@ -127,24 +127,24 @@ async def test_hooks_run_in_order_and_a_failing_hook_affects_nothing(app, caplog
         await eventually(lambda: asyncio.to_thread(lambda: len(events) == 4), "the failure hook is called")
     assert events == ["start", "run", "run", (job.id, 2, {"number": 7}, "no wind"), "stop"]
     assert sorted(line for line in caplog.messages if "hook" in line) == [
-        *["hook exits failed"] * 3,
-        *["hook raises failed"] * 3,
+        *["hook exits failed"] * 2,
+        *["hook raises failed"] * 2,
     ]
-    assert sum("@app.on_start(required=True)" in line for line in caplog.messages) == 2
 
 
-async def test_required_start_hook_that_fails_ends_the_worker_before_any_job(app):
+@pytest.mark.parametrize("error", [ConnectionError, SystemExit])
+async def test_start_hook_that_fails_ends_the_worker_before_any_job(app, error):
     events = []
 
-    @app.on_start(required=True)
+    @app.on_start
     def connect():
-        raise ConnectionError
+        raise error
 
     app.on_start(lambda: events.append("later hook"))
     task = app.task(name="query")(lambda: events.append("job"))
     async with InMemoryCluster(app, worker=False):
         job = await task.aenqueue()
-        with pytest.raises(TrimaranError, match="required start hook connect failed"):
+        with pytest.raises(TrimaranError, match="start hook connect failed"):
             await asyncio.wait_for(Worker(app).run(), TIMEOUT_S)
         assert (await job.status(), events) == ("ready", [])
 
@@ -270,3 +270,20 @@ async def test_consumers_start_while_the_disks_are_full(app, monkeypatch, caplog
         app.task(every=60, name="new")(lambda: None)
         await client.run_until_idle()
     assert (runs, "schedule tasks-new is missing" in caplog.text) == ([1], True)
+
+
+@pytest.mark.parametrize(("given", "lease_ms"), [({}, 300_000), ({"lease": 5}, 5000)])
+async def test_lease_is_that_of_the_queue_unless_the_worker_has_its_own(given, lease_ms):
+    async def lease_of_job(call, call_next):
+        return await call_next() if call.message is None else call.message.lease_ms
+
+    app = App(queues={"tasks": {"lease": 300}}, middleware=[lease_of_job])
+    task = app.task(name="work")(lambda: None)
+    async with InMemoryCluster(app, worker=False):
+        worker = Worker(app, **given)
+        running = asyncio.create_task(worker.run())
+        try:
+            assert await (await task.aenqueue()).result(TIMEOUT_S) == lease_ms
+        finally:
+            worker.stop()
+            await running

@@ -58,7 +58,7 @@ app.on_stop(lambda: record("stop"))
 app.on_failure(lambda failure: record("failure", failure.id, failure.attempt))
 
 
-@app.on_start(required=True)
+@app.on_start
 async def connect() -> None:
     if path("database is down").exists():
         raise ConnectionError

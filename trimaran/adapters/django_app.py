@@ -123,7 +123,7 @@ class DjangoApp(App):
         options = {"attempts": 1, "queue": sanitize_name(definition.queue_name)}
         options |= getattr(task.func, OPTIONS_ATTRIBUTE, {})
         if definition.backend != self._backend.alias:  # `using(backend=…)` must not add a second schedule.
-            options |= {"cron": "", "every": None, "queue": sanitize_name(task.queue_name)}
+            options |= {"cron": "", "time_zone": "UTC", "every": None, "queue": sanitize_name(task.queue_name)}
         self.tasks = {name: each for name, each in self.tasks.items() if name != path}
         self.schedules = [each for each in self.schedules if each.task.name != path]
         try:

@@ -12,14 +12,12 @@ from trimaran.api.input.values import parse_size
 from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import CommandError, UsageError
 from trimaran.cli.terminal.services import Http, export_credentials, read_address
-from trimaran.client.base_queue import LEASE_S
 from trimaran.client.errors import TrimaranError
 from trimaran.supervision import command
 from trimaran.tasks.worker import CONCURRENCY, GRACE_S
 
 AT_LEAST_ONE = validators.Number(gte=1)
 GRACE_MS = round(1000 * GRACE_S)
-LEASE_MS = round(1000 * LEASE_S)
 LEASE_MS_MAX = 12 * 3600 * 1000
 
 
@@ -39,7 +37,10 @@ def work(
     ] = 1,
     queue: Annotated[tuple[str, ...], Parameter(help="Consume only this queue; may be repeated.")] = (),
     grace: Annotated[Duration, Parameter(help="How long running tasks may take to finish at shutdown.")] = GRACE_MS,
-    lease: Annotated[Duration, Parameter(help="How soon a dead worker's tasks are redelivered.")] = LEASE_MS,
+    lease: Annotated[
+        Duration | None,
+        Parameter(help="How soon a dead worker's tasks are redelivered. Defaults to each queue's lease."),
+    ] = None,
     max_tasks: Annotated[
         int | None, Parameter(validator=AT_LEAST_ONE, help="Replace a process after it has started this many tasks.")
     ] = None,
@@ -77,14 +78,14 @@ def work(
     """
     if max_memory and sys.platform == "win32":
         raise UsageError("--max-memory is not supported on Windows: use --max-tasks")
-    if not 1000 <= lease <= LEASE_MS_MAX:
+    if lease is not None and not 1000 <= lease <= LEASE_MS_MAX:
         raise UsageError("--lease must be between 1s and 12h")
     options = command.WorkerOptions(
         target,
         concurrency,
         queue,
         grace / 1000,
-        lease / 1000,
+        None if lease is None else lease / 1000,
         tasks_max=max_tasks or 0,
         memory_bytes_max=max_memory or 0,
         log_level=log_level,

@@ -21,7 +21,8 @@ class WorkerOptions(NamedTuple):
     concurrency: int
     queues: Sequence[str]
     grace_s: float
-    lease_s: float
+    lease_s: float | None
+    """None stands for the `lease` setting of each queue."""
     tasks_max: int = 0
     memory_bytes_max: int = 0
     log_level: str | None = None

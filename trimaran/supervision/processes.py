@@ -27,6 +27,10 @@ from trimaran.supervision.options import WorkerOptions
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
 EXIT_POLL_S = 0.25
 """Interval for checking whether a child has exited, in case another process has inherited its end of the connection."""
+HOOK_FAILED = 78
+"""The exit code of a process whose start hook has failed."""
+HOOK_FAILURES_MAX = 5
+"""A worker that has started stops when the start hooks of this many further processes fail in a row."""
 Event = tuple[Any, ...]
 log = logging.getLogger("trimaran")
 _CONNECTIONS: WeakSet[Any] = WeakSet()

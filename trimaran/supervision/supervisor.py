@@ -20,6 +20,7 @@ from multiprocessing.sharedctypes import RawValue
 from typing import Any
 
 from trimaran.client.base_client import RELEASE_TIMEOUT_S
+from trimaran.client.base_queue import LEASE_S
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import TrimaranError
 from trimaran.client.leases import RECEIPTS_MAX
@@ -30,7 +31,7 @@ from trimaran.outbox.store import Lag
 from trimaran.supervision import monitoring, reload, worker_process
 from trimaran.supervision.journal import RUNNING, Entry, Journal
 from trimaran.supervision.options import WorkerOptions
-from trimaran.supervision.processes import Child, describe_exit, kill_group
+from trimaran.supervision.processes import HOOK_FAILED, HOOK_FAILURES_MAX, Child, describe_exit, kill_group
 from trimaran.supervision.status import Report, Stats, Status
 from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S
 
@@ -81,6 +82,8 @@ class Supervisor:
     def __init__(self, options: WorkerOptions, count: int) -> None:
         self._options = options
         self._count = count
+        self._leases_s: dict[str, float] = {}
+        """The length of a lease in each queue, as the worker processes have reported it."""
         self._processes: set[_Process] = set()
         self._slots: set[asyncio.Task[None]] = set()
         self._missing_slots = count
@@ -98,6 +101,10 @@ class Supervisor:
         self._stats = Stats()
         self._restarts = Counter[str]()
 
+    @property
+    def _shortest_lease_s(self) -> float:
+        return min(self._leases_s.values(), default=LEASE_S)
+
     async def run(self) -> int:
         """Return the exit code, which is 1 if running tasks were interrupted.
 
@@ -114,7 +121,7 @@ class Supervisor:
             if self._options.reload:
                 stack.callback(asyncio.create_task(reload.watch(self._reload)).cancel)
             while self._fill_slots():
-                done, _ = await asyncio.wait(self._slots, timeout=min(TICK_S, self._options.lease_s / 10))
+                done, _ = await asyncio.wait(self._slots, timeout=min(TICK_S, self._shortest_lease_s / 10))
                 self._slots -= done
                 for slot in done:
                     slot.result()
@@ -147,12 +154,16 @@ class Supervisor:
         """
         journal = Journal(self._options.concurrency)
         is_temporary = False
+        hook_failures = 0
         while not self._stopping.is_set():
             source_changed = self._source_changed
             process = _Process(Child(worker_process.main, self._options, journal, self._turn, is_temporary), journal)
             process.is_leaving = is_temporary
             self._processes.add(process)
             code = await self._follow(process)
+            hook_failures = hook_failures + 1 if code == HOOK_FAILED and not process.is_ready else 0
+            if hook_failures >= (HOOK_FAILURES_MAX if self._has_been_ready else 1):
+                process.error = TrimaranError("a start hook failed: see its exception in the log")
             await self._recover(process, code)
             self._processes.remove(process)
             is_temporary = process.is_leaving
@@ -173,7 +184,7 @@ class Supervisor:
         """Subscribe to exactly these queues under the name of a journal's processes."""
         previous = self._presence.pop(journal, [])
         if self._client is not None and self._grace_s is not None and queues:
-            params = worker_params(journal.consumer, self._options.lease_s, self._grace_s)
+            params = worker_params(journal.consumer, self._shortest_lease_s, self._grace_s)
             self._presence[journal] = [
                 Subscription(self._client.queue(name, str), params, self._client.start_release, lambda error: None)
                 for name in queues
@@ -204,12 +215,13 @@ class Supervisor:
                         previous, self._client = self._client, AsyncClient(**connection)
                         if previous is not None:
                             await previous.close()
-                case ("ready", queues):
+                case ("ready", leases_s):
+                    self._leases_s |= leases_s
                     process.is_ready = True
                     self._has_been_ready = True
                     # A reload replaces the client, so the presence must then be announced again.
                     if self._options.reload or process.journal not in self._presence:
-                        await self._stay_present(process.journal, queues)
+                        await self._stay_present(process.journal, list(leases_s))
                 case ("retiring", reason):
                     self._replace(process, reason)
                 case ("failed", is_usage_error, text):
@@ -257,7 +269,7 @@ class Supervisor:
     def _check(self, process: _Process) -> None:
         """Extend the leases of a process that cannot do so itself, and kill a process that is overdue."""
         now_s = time.monotonic()
-        lease_s = self._options.lease_s
+        lease_s = self._shortest_lease_s
         silent_s = now_s - process.heard_s
         entries = process.journal.entries()
         if (silent_s > lease_s / 5 or not process.is_ready) and now_s - process.extended_s > lease_s / 4 and entries:
@@ -286,8 +298,8 @@ class Supervisor:
 
     async def _extend(self, entries: list[Entry]) -> None:
         assert self._client is not None, "a process that has held messages has sent its connection"
-        lease_s = self._options.lease_s
         for name, receipts in _receipts_by_queue(entries).items():
+            lease_s = self._leases_s.get(name, LEASE_S)
             for start in range(0, len(receipts), RECEIPTS_MAX):
                 params = {"receipts": receipts[start : start + RECEIPTS_MAX], "lease_ms": round(1000 * lease_s)}
                 path = f"{self._client.queue(name).path}/extend"

@@ -25,13 +25,15 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from trimaran.client.errors import RetryLater
+from trimaran.client.errors import RetryLater, TrimaranError
 from trimaran.client.messages import AsyncMessage
 from trimaran.supervision import logs
 from trimaran.supervision.connection import share_keys
 from trimaran.supervision.journal import JournalWriter
 from trimaran.supervision.options import WorkerOptions, find_app
 from trimaran.supervision.processes import (
+    HOOK_FAILED,
+    HOOK_FAILURES_MAX,
     Child,
     Event,
     Parent,
@@ -62,14 +64,23 @@ log = logging.getLogger("trimaran")
 
 
 class TaskProcesses:
-    """A worker process's pool of task processes. It grows on demand."""
+    """A worker process's pool of task processes. It grows on demand.
+
+    It calls `on_broken` if the start hooks of its processes keep failing.
+    """
 
     def __init__(
-        self, options: WorkerOptions, journal: JournalWriter, on_wait: Callable[[AsyncMessage[str]], None]
+        self,
+        options: WorkerOptions,
+        journal: JournalWriter,
+        on_wait: Callable[[AsyncMessage[str]], None],
+        on_broken: Callable[[TrimaranError], None],
     ) -> None:
         self._options = options
         self._journal = journal
         self._on_wait = on_wait
+        self._on_broken = on_broken
+        self._hook_failures = 0
         self._idle: list[tuple[Child, float]] = []
         """Idle processes with the time of their last task, oldest first."""
         self._exiting: set[asyncio.Task[None]] = set()
@@ -93,7 +104,10 @@ class TaskProcesses:
                 self._journal.set_pid(message, child.pid)
                 if not is_ready and (event := await child.events.get())[0] == "exited":
                     result = _not_started(f"it {describe_exit(event[1])}")
+                    if event[1] == HOOK_FAILED:
+                        self._count_hook_failure()
                 else:
+                    self._hook_failures = 0
                     started_s = time.monotonic()
                     result = await self._follow(child, message)
             except OSError as error:
@@ -119,6 +133,11 @@ class TaskProcesses:
         self.stop_idle(0)
         if self._exiting:
             await asyncio.wait(self._exiting)
+
+    def _count_hook_failure(self) -> None:
+        self._hook_failures += 1
+        if self._hook_failures == HOOK_FAILURES_MAX:
+            self._on_broken(TrimaranError(f"a start hook failed in {HOOK_FAILURES_MAX} task processes in a row"))
 
     def _take(self) -> tuple[Child, bool]:
         """Return a process, and whether it has already loaded the application."""
@@ -263,7 +282,7 @@ async def _serve(parent: Parent, options: WorkerOptions, app: App) -> None:
         await call_start_hooks(app, runner.threads)
     except StartHookFailed as error:
         log.error("%s", error)
-        exit_now(1)
+        exit_now(HOOK_FAILED)
     watch_queues(options.queues or worker_queues(app))
     async with app.create_client() as client:
         client.leases.is_shared = True

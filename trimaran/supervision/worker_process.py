@@ -3,7 +3,7 @@
 The worker process sends these events to the supervisor process:
 
 - `("loaded", connection)` after importing the application. `connection` holds the arguments for creating a client.
-- `("ready", queues)` when the worker starts to fetch messages.
+- `("ready", leases_s)` when the worker starts to fetch messages. `leases_s` has the lease of each of its queues.
 - `("heartbeat", running, stats)` several times a second.
 - `("keys", keys)` when the worker's temporary keys have changed. The supervisor passes the keys on to the worker
   processes that it starts later.
@@ -31,6 +31,7 @@ from typing import Any
 
 import msgspec
 
+from trimaran.client.base_queue import LEASE_S
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import APIError, RetryLater, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
@@ -41,7 +42,7 @@ from trimaran.supervision import logs
 from trimaran.supervision.connection import connection_for_supervisor, share_keys
 from trimaran.supervision.journal import RUNNING, Entry, Journal, JournalWriter
 from trimaran.supervision.options import AppNotFound, WorkerOptions, find_app
-from trimaran.supervision.processes import Event, Parent, exit_now, ignore_signals, is_worn_out, run_loop
+from trimaran.supervision.processes import HOOK_FAILED, Event, Parent, exit_now, ignore_signals, is_worn_out, run_loop
 from trimaran.supervision.status import Stats
 from trimaran.supervision.task_process import TaskProcesses
 from trimaran.tasks.app import App
@@ -153,7 +154,7 @@ class SupervisedWorker(Worker):
         self._journal = JournalWriter(journal)
         self._name = journal.consumer
         self._runner: _Runner = _Runner(app, self._journal, Stats(app.tasks) if options.http else None)
-        self._task_processes = TaskProcesses(options, self._journal, self._runner.on_wait)
+        self._task_processes = TaskProcesses(options, self._journal, self._runner.on_wait, self._fail)
         self._relay = relay
         self._watcher = Watcher(getattr(app, "watched_databases", {}) if options.relays_outbox else {})
         self._suspect_slots = asyncio.Semaphore(SUSPECTS_MAX)
@@ -186,7 +187,6 @@ class SupervisedWorker(Worker):
 
     async def send_heartbeats(self) -> None:
         """Report to the supervisor, and do periodic housekeeping, until cancelled."""
-        interval_s = min(HEARTBEAT_S, self._options.lease_s / 10)
         while True:
             self.send_heartbeat()
             self._journal.sweep()
@@ -195,7 +195,7 @@ class SupervisedWorker(Worker):
                 self.retire("stuck_threads")
             elif reason := is_worn_out(self._options, self._started):
                 self.retire(reason)
-            await self._runner.pause(interval_s)
+            await self._runner.pause(min([HEARTBEAT_S, *(each / 10 for each in self._leases_s.values())]))
 
     def send_heartbeat(self) -> None:
         """Send the number of running tasks, and the statistics since the previous heartbeat."""
@@ -216,7 +216,7 @@ class SupervisedWorker(Worker):
         client.leases.is_shared = True
         await asyncio.gather(*(self._adopt(client, entry) for entry in self._inherited.entries()))
         self._send_keys()
-        self._parent.send("ready", list(self._queues))
+        self._parent.send("ready", self._leases_s)
         if self._is_temporary:
             self._stop.set()
         else:
@@ -232,7 +232,8 @@ class SupervisedWorker(Worker):
                     listed = await client.request("GET", f"{queue.path}/messages/{entry.id}")
         if listed is not None and (listed["state"], listed["attempts"]) == ("leased", entry.attempt):
             raw = listed | {"receipt": entry.receipt, "attempt": entry.attempt}
-            message = AsyncMessage(queue, raw, round(1000 * self._options.lease_s), is_repeat=True)
+            lease_ms = round(1000 * self._leases_s.get(entry.queue, LEASE_S))
+            message = AsyncMessage(queue, raw, lease_ms, is_repeat=True)
             self._journal.add(message, RUNNING)
             self._prefetcher.track(message)
             self._start_task(message, is_suspect=True)
@@ -345,9 +346,8 @@ async def _work(parent: Parent, worker: SupervisedWorker) -> None:
     try:
         await worker.run()
     except StartHookFailed as error:
-        # The cause may be temporary. Exit without sending "failed", which would stop the other processes too.
         log.error("%s", error)
-        exit_now(1)
+        exit_now(HOOK_FAILED)
     except TrimaranError as error:
         parent.send("failed", False, str(error))
     heartbeats.remove_done_callback(on_heartbeats_end)

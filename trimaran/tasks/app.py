@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -20,16 +19,16 @@ from trimaran.client.transport.preloading import preload
 from trimaran.tasks import tracing
 from trimaran.tasks.hooks import FailureHook, WorkerHook
 from trimaran.tasks.jobs import AsyncJob, Job
-from trimaran.tasks.middleware import Call, Middleware
+from trimaran.tasks.middleware import Call, Middleware, call_middleware
 from trimaran.tasks.queue_setup import DEFAULT_QUEUE_SETTINGS as DEFAULT_QUEUE_SETTINGS
-from trimaran.tasks.queue_setup import set_up_queue
-from trimaran.tasks.redefinition import Origin, current_origin, has_same_global_name
+from trimaran.tasks.queue_setup import is_declared_fifo, set_up_queue
+from trimaran.tasks.redefinition import Definition, current_origin
 from trimaran.tasks.retries import AttemptLimits, Backoff, RetryOn, RetryPolicy
 from trimaran.tasks.sending import send_batch, send_call
 from trimaran.tasks.signature import CallBody
 from trimaran.tasks.task import BoundTask, Task, TaskOptions
 from trimaran.tasks.timing import schedule_times
-from trimaran.tasks.unique import Collisions
+from trimaran.tasks.unique import GROUP_BYTES_MAX, shorten
 from trimaran.tasks.workflows.builder import Member, Workflow
 from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob, parse_id
 
@@ -45,7 +44,6 @@ R = TypeVar("R")
 T = TypeVar("T")
 W = TypeVar("W", bound=WorkerHook)
 F = TypeVar("F", bound=FailureHook)
-log = logging.getLogger("trimaran")
 
 
 @dataclass
@@ -54,13 +52,16 @@ class TaskSchedule:
 
     task: Task[Any, Any, Any]
     times: dict[str, Any]
+    is_declared_fifo: bool
     priority: int = 0
 
-    def request(self) -> dict[str, Any]:
-        """Internal: return the schedule in the format of the HTTP API."""
+    def request(self, *, is_fifo: bool = False) -> dict[str, Any]:
+        """Internal: return the schedule in the format of the HTTP API. A FIFO queue needs a group for each job."""
         message: dict[str, Any] = {"body": self.task.signature.body({})}
         if self.priority:
             message["priority"] = self.priority
+        if is_fifo or self.is_declared_fifo:
+            message["group"] = shorten(self.task.name, GROUP_BYTES_MAX)
         return {"queue": self.task.queue, "overlap": "skip", **self.times, "message": message}
 
 
@@ -80,12 +81,6 @@ class App:
         middleware: Functions that wrap both the enqueuing and the execution of every task, outermost first.
         enqueue_timeout: How long `enqueue` keeps retrying while the cluster is down, before it raises `Unavailable`.
             The default is one minute.
-        unique_per_task: Whether the `unique` option detects duplicates for each task separately. If true, a job's key
-            is stored as `TASK:KEY`. By default, a job counts as a duplicate of any job in the same queue that has the
-            same key, even if that job belongs to a different task.
-        strict_names: Whether registering two functions with the same name raises `ValueError`. By default, the second
-            function replaces the first, and a warning is logged. Reloading a module or rerunning a notebook cell does
-            not count as a second registration.
         workflow_fallback: Whether a workflow that the cluster refuses to store runs with its state in its own
             messages, for example if the access key may not send to all its queues. By default, `enqueue` raises.
         outbox: A database with an outbox table, given as an SQLAlchemy URL or a synchronous `Engine`. `trimaran work`
@@ -102,8 +97,6 @@ class App:
         queues: Mapping[str, Settings] | None = None,
         middleware: Sequence[Middleware] = (),
         enqueue_timeout: Duration | None = None,
-        unique_per_task: bool = False,
-        strict_names: bool = False,
         workflow_fallback: bool = False,
         outbox: str | URL | Engine | Database | None = None,
     ) -> None:
@@ -112,19 +105,15 @@ class App:
             raise ValueError(f"enqueue_timeout must be positive, not {enqueue_timeout!r}")
         self.queue = queue
         self.queues = dict(queues or {})
-        self.unique_per_task = unique_per_task
-        self._strict_names = strict_names
         self.workflow_fallback = workflow_fallback
         self.outbox = outbox
-        self._origins: dict[str, Origin] = {}
+        self._definitions: dict[str, Definition] = {}
         self.middleware = [*tracing.middleware(), *middleware]
         self.tasks: dict[str, Task[Any, Any, Any]] = {}
         self.schedules: list[TaskSchedule] = []
         self.attempt_limits: dict[str, AttemptLimits] = {}
         """Internal: the limits of each queue, as last seen."""
         self.start_hooks: list[WorkerHook] = []
-        self.required_hooks: list[WorkerHook] = []
-        """Internal: the start hooks without which a worker must not take jobs."""
         self.stop_hooks: list[WorkerHook] = []
         self.failure_hooks: list[FailureHook] = []
         self.key = key
@@ -137,8 +126,6 @@ class App:
         self.urls = urls
         self.logged_warnings: set[str] = set()
         """Internal: the warnings about queues and schedules that were already logged, so that none is repeated."""
-        self.collisions = Collisions()
-        """Internal: detects unique keys that several tasks use."""
         self.client = Client(urls, key=self.key, ca=self._ca, retry_timeout=self._retry_timeout_s)
         self._clients: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[AsyncClient, AsyncGenerator[None, None]]]
         self._clients = WeakKeyDictionary()
@@ -220,7 +207,7 @@ class App:
             cron: A cron expression that makes the task periodic. An occurrence is skipped while the previous one
                 is still waiting or running.
             time_zone: The time zone of `cron`.
-            every: An interval, as an alternative to `cron`.
+            every: An interval, instead of `cron` and `time_zone`.
             timeout: The longest time that an attempt may take. The worker then stops it, and it counts as failed.
             attempts: The number of attempts, including the first. Defaults to the queue's `attempts_max`.
             backoff: The delay before the first retry, which doubles for each further one, up to ten minutes. It can
@@ -240,19 +227,18 @@ class App:
                     raise ValueError(f"timeout must be positive, not {timeout!r}: omit it for no limit")
                 task.timeout_s = None if timeout is None else milliseconds(timeout) / 1000
                 task.retry = RetryPolicy(attempts, backoff, retry_on)
-                self._register(task, schedule_times(cron, time_zone, every) if cron or every is not None else None)
+                times = schedule_times(cron, time_zone, every)
+                options = task.queue, times, timeout, attempts, backoff, retry_on
+                self._register(task, times, Definition(function, options, current_origin()))
             except ValueError as error:
                 raise ValueError(f"cannot define task {task.name}: {error}") from None
             return task
 
         return decorate if function is None else decorate(function)
 
-    def _register(self, task: Task[Any, Any, Any], times: dict[str, Any] | None) -> None:
+    def _register(self, task: Task[Any, Any, Any], times: dict[str, Any] | None, definition: Definition) -> None:
         known = self.tasks.get(task.name)
-        origin = current_origin()
-        is_repeat = known is not None and not origin.is_rerun_of(self._origins.get(task.name, origin))
-        is_other = known is not None and not has_same_global_name(known.function, task.function)
-        if is_other or (is_repeat and self._strict_names):
+        if known is not None and not definition.may_replace(self._definitions[task.name]):
             raise ValueError(f"a task named {task.name} is already registered: pass name= to one of them")
         attempts_max = self.queues.get(task.queue, {}).get("attempts_max", 0)
         if 0 < attempts_max < (task.retry.attempts or 0):
@@ -263,17 +249,11 @@ class App:
         if times is not None:
             # Fail now if the task needs arguments, because periodic tasks are called without any.
             task.signature.bind((), {})
-        if is_repeat:
-            log.warning(
-                "task %s is registered twice, so its first function, options and schedule are discarded: pass name= "
-                "to one of them. App(strict_names=True) makes this an error",
-                task.name,
-            )
         self.tasks[task.name] = task
-        self._origins[task.name] = origin
+        self._definitions[task.name] = definition
         self.schedules[:] = [each for each in self.schedules if each.task is not known]
         if times is not None:
-            self.schedules.append(TaskSchedule(task, times))
+            self.schedules.append(TaskSchedule(task, times, is_declared_fifo(self, task.queue)))
 
     @property
     def queue_names(self) -> list[str]:
@@ -302,7 +282,7 @@ class App:
         """
         calls = list(calls)
         places = in_background(send_batch(self, self.client.core, calls, idempotency_key))
-        return [call.task.job(job_id, queue=queue) for call, (queue, job_id) in zip(calls, places, strict=True)]
+        return [Job(call.task.enqueued(*place)) for call, place in zip(calls, places, strict=True)]
 
     async def aenqueue_batch(
         self, calls: Iterable[BoundTask[T]], *, idempotency_key: str | None = None
@@ -310,7 +290,7 @@ class App:
         """The asyncio version of `enqueue_batch`."""
         calls = list(calls)
         places = await send_batch(self, await self.async_client(), calls, idempotency_key)
-        return [call.task.ajob(job_id, queue=queue) for call, (queue, job_id) in zip(calls, places, strict=True)]
+        return [AsyncJob(call.task.enqueued(*place)) for call, place in zip(calls, places, strict=True)]
 
     def chain(self, *steps: Member) -> Workflow:
         """Return a workflow that runs the steps one after the other: `app.chain(download.bind(url), resize).enqueue()`.
@@ -341,22 +321,12 @@ class App:
         """Like `workflow`, but return an `AsyncWorkflowJob`."""
         return AsyncWorkflowJob(parse_id(self, workflow_id))
 
-    @overload
-    def on_start(self, hook: W, *, required: bool = False) -> W: ...
-    @overload
-    def on_start(self, *, required: bool = False) -> Callable[[W], W]: ...
-    def on_start(self, hook: Any = None, *, required: bool = False) -> Any:
+    def on_start(self, hook: W) -> W:
         """Register a regular or `async` function that each worker calls before it runs its first task.
 
-        Args:
-            hook: The function, which takes no arguments.
-            required: Whether the worker fails to start if the function raises. By default it takes jobs anyway.
+        If the function raises an exception, the worker stops without taking a job.
         """
-        if hook is None:
-            return partial(self.on_start, required=required)
         self.start_hooks.append(hook)
-        if required:
-            self.required_hooks.append(hook)
         return hook
 
     def on_stop(self, hook: W) -> W:
@@ -372,7 +342,7 @@ class App:
     def apply_middleware(self, call: Call, handler: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
         """Internal: call `handler` through the middleware chain."""
         for each in reversed(self.middleware):
-            handler = partial(each, call, handler)
+            handler = partial(call_middleware, each, call, handler)
         return handler()
 
     async def send(

@@ -9,17 +9,20 @@ from contextlib import suppress
 from contextvars import copy_context
 from datetime import UTC, datetime
 from functools import partial
-from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Literal, Protocol
 
 from trimaran.client.errors import DeadLetter, RetryLater, TrimaranError
+from trimaran.client.failure_delays import delay_ms_of
 from trimaran.client.messages import AsyncMessage, describe_error
 from trimaran.client.tracebacks import format_traceback
 from trimaran.tasks.app import App
+from trimaran.tasks.completion import complete
 from trimaran.tasks.hooks import Failure
 from trimaran.tasks.middleware import Call
-from trimaran.tasks.retries import DEFAULT_ATTEMPTS, AttemptLimits, RetryPolicy, read_limits
+from trimaran.tasks.ownership import RESULT_BYTES_MAX, marked
+from trimaran.tasks.retries import AttemptLimits, RetryPolicy, read_limits
 from trimaran.tasks.running import CURRENT, RunningTask
+from trimaran.tasks.schedules import is_obsolete
 from trimaran.tasks.signature import NO_RESULT, UnknownCall, read_body
 from trimaran.tasks.workflows.fallback.messages import CONTROL_TASK
 from trimaran.tasks.workflows.fallback.steps import handle_control
@@ -54,7 +57,7 @@ class Runner(Protocol):
 
 
 class UnknownTask(LookupError):
-    """The message names a task or a parameter that the worker's application does not have."""
+    """The message names a task, a parameter or a schedule that the worker's application does not have."""
 
 
 class Execution:
@@ -76,6 +79,7 @@ class Execution:
         self.outcome: Outcome = "interrupted"
         self.error: Exception | None = None
         self._running: RunningTask | None = None
+        self._has_called_function = False
 
     @property
     def failure(self) -> Failure | None:
@@ -114,6 +118,12 @@ class Execution:
         except LookupError as missing:
             raise self._unknown(str(missing)) from missing.__cause__
         self.name = task.name
+        if "schedule" in message.raw and await is_obsolete(self._app, message, body):
+            schedule = message.raw["schedule"]
+            raise self._unknown(
+                f"task {task.name} does not have the schedule {schedule} on this worker. If the schedule was removed "
+                f"from the code, or the task has moved, run: trimaran schedules delete {schedule}"
+            )
         try:
             arguments, step = read_call(self._app, task, body)
             if type(step) is StepInfo:
@@ -123,16 +133,20 @@ class Execution:
         self.call = call = Call(task, arguments, dict(message.attributes), message)
         limits = self._app.attempt_limits.get(message.queue.name, AttemptLimits())
         self._running = running = RunningTask(message, task.retry, limits)
+        running.key = body.key or message.key
         if failure is not None:
             raise failure
         CURRENT.set(running)
         try:
             result = await self._app.apply_middleware(call, partial(self._call_function, call))
+            if result is None and message.is_held and not self._has_called_function:
+                raise DeadLetter("the task has not run, because middleware returned None without awaiting call_next()")
             if step is not None:
                 return await finish_step(self._app, message, task, step, result, partial(self._runner.on_wait, message))
-            message.result = task.signature.result_body(result)
-            if message.result.startswith(NO_RESULT):
-                log.warning("task %s, job %d of %s has %r", task.name, message.id, message.queue.name, message.result)
+            note = task.signature.result_body(result, RESULT_BYTES_MAX)
+            message.result = marked(note, task.name)
+            if note.startswith(NO_RESULT):
+                log.warning("task %s, job %d of %s has %r", task.name, message.id, message.queue.name, note)
         except BaseException as error:
             if _is_interruption(error, is_requested=message.is_lost or self._runner.is_interrupting):
                 raise
@@ -142,20 +156,16 @@ class Execution:
             raise _as_exception(error) from error
 
     async def _call_function(self, call: Call) -> Any:
+        self._has_called_function = True
         signature = call.task.signature
         if signature.is_async:
             result = signature.call(call.arguments)
         else:
             result = await self._runner.run_blocking(call, partial(copy_context().run, _call_blocking, call))
         try:
-            # If a regular decorator wraps an `async` function, the call returns a coroutine that still has to run.
-            while isinstance(result, CoroutineType):
-                result = await self._runner.run_async(call, result)
+            return await complete(result, "task", partial(self._runner.run_async, call))
         except (SystemExit, KeyboardInterrupt) as error:
             raise _as_exception(error) from error
-        if type(result) in (GeneratorType, AsyncGeneratorType):
-            raise DeadLetter("the task returned a generator, whose code has not run: use return instead of yield")
-        return result
 
     def _unknown(self, reason: str) -> Exception:
         """Return the exception for a call that only a newer release of the application may be able to run."""
@@ -169,10 +179,11 @@ class Execution:
         """Retry or dead-letter the job, as the task's policy says."""
         message = self.message
         policy = self._running.retry if self._running else RetryPolicy()
-        # Leaving the message's `async with` block releases the message.
         if isinstance(error, RetryLater):
-            self.outcome = "postponed"
-            return
+            if delay_ms_of(error.delay) is not None:
+                self.outcome = "postponed"  # Leaving the message's `async with` block releases the message.
+                return
+            self.error = error = ValueError(f"RetryLater needs a delay of at most ten years, not {error.delay!r}")
         if not message.is_held:  # The lease was lost, or middleware has settled the message.
             return
         reason = str(error) if isinstance(error, DeadLetter) else describe_error(error)
@@ -184,8 +195,6 @@ class Execution:
                     message.queue, self._app.queues.get(message.queue.name, {})
                 )
         limits = known.get(message.queue.name, AttemptLimits())
-        if limits.backoff_s and not policy.attempts and message.attempt == DEFAULT_ATTEMPTS:
-            log.warning("%r keeps failing: set attempts_max of %s to limit its retries", message, message.queue.name)
         if 0 < limits.highest <= message.attempt < (policy.attempts or 0):
             reason += f" (the queue's attempts_max={limits.highest} is below the task's attempts={policy.attempts})"
         try:

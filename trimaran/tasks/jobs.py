@@ -13,8 +13,9 @@ from trimaran.client.errors import NotFound, TaskFailed
 from trimaran.client.options import Duration
 from trimaran.client.queues import AsyncQueue
 from trimaran.tasks.deadlocks import check_wait
+from trimaran.tasks.ownership import mark_of, split_mark, stored_task
 from trimaran.tasks.signature import NoResult, Signature
-from trimaran.tasks.status import Status, observe, wait_until_ended
+from trimaran.tasks.status import JobState, Status, observe, wait_until_ended
 
 T = TypeVar("T")
 
@@ -29,22 +30,55 @@ class Clients(Protocol):
 
 
 class JobRef(Generic[T]):
-    """Identifies a job, and makes the requests for both `Job` and `AsyncJob`."""
+    """Identifies a job, and makes the requests for both `Job` and `AsyncJob`.
 
-    def __init__(self, app: Clients, signature: Signature, queue: str, message_id: int) -> None:
+    Every request raises `NotFound` if the job belongs to another task. `is_checked` says that it is known not to.
+    """
+
+    def __init__(
+        self, app: Clients, signature: Signature, queue: str, message_id: int, *, is_checked: bool = False
+    ) -> None:
         self.app = app
         self.signature = signature
         self.queue = queue
         self.id = message_id
+        self._is_checked = is_checked
 
-    def queue_for(self, client: AsyncClient) -> AsyncQueue[Any]:
-        """Return the job's queue on the given client."""
+    async def _check_task(self, client: AsyncClient) -> None:
+        if self._is_checked:
+            return
+        task = await stored_task(client, self.queue, self.id)
+        if task not in ("", self.signature.name):
+            raise self._not_found()
+        self._is_checked = bool(task)
+
+    async def _observe(self, client: AsyncClient, wait_s: float = 0) -> JobState:
+        await self._check_task(client)
+        state = await observe(client, self.queue, self.id, wait_s)
+        note, mark = split_mark(state.note or "")
+        if not mark:
+            return state
+        if mark != mark_of(self.signature.name):
+            raise self._not_found()
+        return state._replace(note=note)
+
+    async def _checked_queue(self, client: AsyncClient) -> AsyncQueue[Any]:
+        if not self._is_checked:
+            await self._observe(client)
         return client.queue(self.queue, str)
+
+    def _not_found(self) -> NotFound:
+        problem = {
+            "type": "urn:trimaran:message-not-found",
+            "title": f"Task {self.signature.name} has no job {self.id} in queue {self.queue}",
+            "remedy": "Get the handle from the task that enqueued the job",
+        }
+        return NotFound(404, problem)
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> T:
         """Wait until the job ends, and return its result."""
         check_wait([self.queue], timeout)
-        state = await wait_until_ended(partial(observe, client, self.queue, self.id), timeout)
+        state = await wait_until_ended(partial(self._observe, client), timeout)
         try:
             result: T = self.signature.read_result(state.result_note(self.signature.name))
         except NoResult as error:
@@ -53,11 +87,11 @@ class JobRef(Generic[T]):
 
     async def status(self, client: AsyncClient) -> Status:
         """Return the job's current status."""
-        return (await observe(client, self.queue, self.id)).status
+        return (await self._observe(client)).status
 
     async def progress(self, client: AsyncClient) -> Any:
         """Return the job's latest progress report. Returns None if there is no report, or if the job has succeeded."""
-        state = await observe(client, self.queue, self.id)
+        state = await self._observe(client)
         return None if state.status == "succeeded" or state.note is None else from_json(state.note, Any)
 
     async def cancel(self, client: AsyncClient) -> None:
@@ -65,13 +99,22 @@ class JobRef(Generic[T]):
 
         If the job was dead-lettered and then redriven, it has a new id, and is cancelled by that id.
         """
+        queue = await self._checked_queue(client)
         try:
-            await self.queue_for(client).cancel(self.id)
+            await queue.cancel(self.id)
         except NotFound:
-            state = await observe(client, self.queue, self.id)
+            state = await self._observe(client)
             if state.id == self.id:
                 raise
             await client.queue(state.queue, str).cancel(state.id)  # The job was redriven, and has a new id.
+
+    async def why(self, client: AsyncClient) -> list[dict[str, Any]]:
+        """Return the reasons why the job cannot run now."""
+        return await (await self._checked_queue(client)).why(self.id)
+
+    async def history(self, client: AsyncClient) -> list[dict[str, Any]]:
+        """Return the job's events, oldest first."""
+        return await (await self._checked_queue(client)).history(self.id)
 
 
 class Job(Generic[T]):
@@ -132,11 +175,11 @@ class Job(Generic[T]):
 
     def why(self) -> list[dict[str, Any]]:
         """Return the reasons why the job cannot run now, as `Queue.why` does."""
-        return in_background(self._ref.queue_for(self._client).why(self.id))
+        return in_background(self._ref.why(self._client))
 
     def history(self) -> list[dict[str, Any]]:
         """Return the job's events, oldest first."""
-        return in_background(self._ref.queue_for(self._client).history(self.id))
+        return in_background(self._ref.history(self._client))
 
     def __repr__(self) -> str:
         return f"<job {self.id} of {self.queue}: {self._ref.signature.name}>"
@@ -171,11 +214,11 @@ class AsyncJob(Generic[T]):
 
     async def why(self) -> list[dict[str, Any]]:
         """Return the reasons why the job cannot run now, as `Queue.why` does."""
-        return await self._ref.queue_for(await self._client()).why(self.id)
+        return await self._ref.why(await self._client())
 
     async def history(self) -> list[dict[str, Any]]:
         """Return the job's events, oldest first."""
-        return await self._ref.queue_for(await self._client()).history(self.id)
+        return await self._ref.history(await self._client())
 
     def __repr__(self) -> str:
         return f"<job {self.id} of {self.queue}: {self._ref.signature.name}>"

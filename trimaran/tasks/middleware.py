@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from trimaran.client.messages import AsyncMessage
+from trimaran.tasks.completion import complete
 from trimaran.tasks.task import Task
 
 
@@ -33,3 +34,8 @@ Middleware = Callable[[Call, Callable[[], Awaitable[Any]]], Awaitable[Any]]
 While a call is being enqueued, that result is the job's id. It is None in a batch or a workflow, whose calls are sent
 after all of them have passed the middleware.
 """
+
+
+async def call_middleware(middleware: Middleware, call: Call, call_next: Callable[[], Awaitable[Any]]) -> Any:
+    """Call one middleware. If it returns `call_next()` without awaiting it, await that too."""
+    return await complete(await middleware(call, call_next), "middleware")

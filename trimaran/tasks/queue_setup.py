@@ -1,8 +1,8 @@
 """Creates an application's queues, and gives them the settings that the application declares.
 
-In production, the application's access key is often not allowed to create or change queues. The application then runs
-with the settings that the cluster has stored. If a queue's stored settings differ from the declared settings, the
-application logs one warning. The warning includes the command that applies the declared settings.
+In production, the application's access key is often not allowed to create or change queues. If a queue's stored
+settings then differ from the declared settings, the worker refuses to start. If the difference cannot affect a job, it
+logs one warning instead. Both include the command that applies the declared settings.
 """
 
 from __future__ import annotations
@@ -29,7 +29,20 @@ DEFAULT_LEASE_WARNING_S = 15 * 60
 """The cluster reports a task as hung once it has run for this long, unless its queue sets another `lease_warning`."""
 LEASE_WARNING_MARGIN_S = 60
 """A worker sets a queue's `lease_warning` to the longest timeout among the queue's tasks, plus this margin."""
+MAY_DIFFER = frozenset(
+    {"tags", "lease_warning_ms", "loss_warning", "age_warning_ms", "count_only_ready", "lease_ms", "wait_ms", "paused"}
+)
+"""The declared settings without which a worker can run. None of them changes what becomes of a job."""
 log = logging.getLogger("trimaran")
+
+
+class DeclarationNotApplied(AccessDenied):
+    """A queue or a schedule differs from the application's declaration, and the access key may not change it."""
+
+    @classmethod
+    def after(cls, denied: APIError, detail: str, remedy: str) -> DeclarationNotApplied:
+        """Return the error for a change that the cluster has denied."""
+        return cls(denied.status, denied.problem | {"detail": detail, "remedy": remedy})
 
 
 class Application(Protocol):
@@ -81,9 +94,14 @@ def declared_settings(app: Application, name: str) -> Settings:
     """
     declared = app.queues.get(name, {})
     source = dead_letter_queues(app).get(name)
-    if source is not None and app.queues[source].get("fifo"):
+    if source is not None and is_declared_fifo(app, source):
         return {"fifo": True, **declared}
     return declared
+
+
+def is_declared_fifo(app: Application, name: str) -> bool:
+    """Whether the application's settings for a queue, or else the queue's name, make it a FIFO queue."""
+    return app.queues.get(name, {}).get("fifo", name.endswith(".fifo"))
 
 
 def attempts_needed(app: Application, name: str) -> int:
@@ -161,6 +179,8 @@ async def _set_up_dead_letter_queue(app: Application, queue: AsyncQueue[Any]) ->
     """
     try:
         await _declare(app, queue)
+    except DeclarationNotApplied:
+        raise
     except APIError as refusal:
         warn_once(app, f"cannot set up the dead-letter queue {queue.name}: {refusal}")
 
@@ -168,8 +188,8 @@ async def _set_up_dead_letter_queue(app: Application, queue: AsyncQueue[Any]) ->
 async def _declare(app: Application, queue: AsyncQueue[Any]) -> None:
     """Create a queue, or apply the declared settings to the existing queue.
 
-    The cluster may refuse, because the access key lacks the right or because the cluster is full. After a refusal, an
-    existing queue is used with its stored settings. If the queue does not exist, an error is raised.
+    The cluster may refuse, because the access key lacks the right or because the cluster is full. An error is then
+    raised if the queue does not exist, or if the key may not apply a setting that affects jobs.
     """
     declared = declared_settings(app, queue.name)
     try:
@@ -177,7 +197,12 @@ async def _declare(app: Application, queue: AsyncQueue[Any]) -> None:
     except (AccessDenied, Full) as refusal:
         # `Full` must not stop a worker from starting, because workers free space by consuming messages.
         stored = await _stored_settings(app, queue, refusal)
-        if missing := differences(stored, encode_settings(declared)):
+        missing = differences(stored, encode_settings(declared))
+        if isinstance(refusal, AccessDenied) and (needed := missing.keys() - MAY_DIFFER):
+            detail = f"queue {queue.name} differs from App(queues=) in {', '.join(sorted(needed))}"
+            remedy = f"Declare the stored values, or run `{set_command(queue.name, missing)}`"
+            raise DeclarationNotApplied.after(refusal, detail, remedy) from None
+        if missing:
             cause = "this access key may not change them" if isinstance(refusal, AccessDenied) else refusal.title
             warn_once(
                 app,

@@ -27,7 +27,19 @@ def current_origin() -> Origin:
     return Origin() if frame is None else Origin(frame.f_globals.get("__name__"), frame.f_code)
 
 
-def has_same_global_name(old: Callable[..., Any], new: Callable[..., Any]) -> bool:
-    """Whether both functions were defined under one global name of one module."""
-    places = [(getattr(each, "__module__", None), getattr(each, "__qualname__", "<unknown>")) for each in (old, new)]
-    return places[0] == places[1] and "<" not in places[0][1] and not hasattr(new, "__self__")
+class Definition(NamedTuple):
+    """One use of the task decorator."""
+
+    function: Callable[..., Any]
+    options: tuple[Any, ...]
+    origin: Origin
+
+    def may_replace(self, earlier: Definition) -> bool:
+        """Whether this repeats `earlier` exactly, or defines its function again in a later run of the same code."""
+        if (self.function, self.options) == (earlier.function, earlier.options):
+            return True
+        return self.origin.is_rerun_of(earlier.origin) and _place(self.function) == _place(earlier.function)
+
+
+def _place(function: Callable[..., Any]) -> tuple[str | None, str | None]:
+    return getattr(function, "__module__", None), getattr(function, "__qualname__", None)

@@ -4,13 +4,13 @@ The cluster dead-letters a message after `attempts_max` attempts. If a task's `a
 enforces the lower limit. If the option is higher, the worker raises the queue's `attempts_max`. The worker saves the
 former value in a tag on the queue, and keeps applying that value to the tasks that have no `attempts` option.
 
-A queue that has neither `attempts_max` nor `backoff` would retry a failing task forever, without a pause. On such a
-queue, the worker itself delays each retry, using the default backoff of task queues. The number of retries stays
-unlimited.
+A queue without `backoff` would use up a job's attempts in an instant, or retry it forever without a pause. On such a
+queue, the worker itself delays each retry, using the default backoff of task queues.
 """
 
 from __future__ import annotations
 
+import inspect
 import logging
 import random
 from collections.abc import Callable, Mapping, Sequence
@@ -64,10 +64,10 @@ class AttemptLimits(NamedTuple):
         """Read the limits from a queue's stored `settings`, for use by a worker.
 
         `given` holds the settings that the application declares for the queue. If neither `settings` nor `given` sets
-        `attempts_max` or `backoff`, the result makes the worker delay retries with the default backoff.
+        `backoff`, the result makes the worker delay retries with the default backoff.
         """
-        has_policy = settings["attempts_max"] or settings.get("backoff") is not None
-        return cls.of(settings) if has_policy or given.keys() & {"attempts_max", "backoff"} else _NoPolicy()
+        limits = cls.of(settings)
+        return limits if settings.get("backoff") is not None or "backoff" in given else _WithoutBackoff(*limits)
 
     def change_to_allow(self, attempts: int, settings: Mapping[str, Any]) -> dict[str, Any]:
         """Return the settings to write so that the queue allows `attempts` attempts, or {} if it already allows them.
@@ -81,8 +81,8 @@ class AttemptLimits(NamedTuple):
         return {"attempts_max": attempts, "tags": tags}
 
 
-class _NoPolicy(AttemptLimits):
-    """The limits of a queue that has neither `attempts_max` nor `backoff`. The worker supplies the backoff."""
+class _WithoutBackoff(AttemptLimits):
+    """The limits of a queue that has no `backoff`. The worker supplies the backoff."""
 
     backoff_s = DEFAULT_BACKOFF_S
 
@@ -100,6 +100,9 @@ class RetryPolicy:
     ) -> None:
         if attempts is not None and (type(attempts) is not int or not 1 <= attempts <= ATTEMPTS_MAX):
             raise ValueError(f"attempts must be from 1 (no retries) to {ATTEMPTS_MAX}, not {attempts!r}")
+        for name, option in (("backoff", backoff), ("retry_on", retry_on)):
+            if inspect.iscoroutinefunction(option):
+                raise TypeError(f"{name} must be a regular function, because the worker does not await it")
         if backoff is not None and not callable(backoff):
             _delay_s(backoff)
         self.attempts = attempts

@@ -9,7 +9,7 @@ from typing import Any
 
 from trimaran.client.codec import to_json
 from trimaran.client.errors import RetryLater, TrimaranError
-from trimaran.client.messages import AsyncMessage
+from trimaran.client.messages import NOTE_BYTES_MAX, AsyncMessage
 from trimaran.tasks.retries import AttemptLimits, RetryPolicy
 
 PROGRESS_INTERVAL_S = 0.2
@@ -58,9 +58,15 @@ class RunningTask:
         This does not block. If reports come in quick succession, only the latest is sent.
 
         Args:
-            value: Any JSON-serializable value.
+            value: Any JSON-serializable value of up to 64 KiB.
+
+        Raises:
+            ValueError: The value is too large.
         """
-        self._note = to_json(value)
+        note = to_json(value)
+        if (size := len(note.encode())) > NOTE_BYTES_MAX:
+            raise ValueError(f"a progress report has at most {NOTE_BYTES_MAX} bytes, not {size}: report less")
+        self._note = note
         self._loop.call_soon_threadsafe(self._start_reporter)
 
     async def flush(self) -> None:

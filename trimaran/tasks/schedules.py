@@ -1,7 +1,7 @@
 """Synchronizes the cluster's schedules with an application's periodic tasks.
 
 Schedules are never deleted here. A worker cannot tell a removed task from one that a newer release, or another
-application, has just added.
+application, has just added. For the same reason, it leaves the jobs of a schedule that it lacks to other workers.
 """
 
 from __future__ import annotations
@@ -9,93 +9,102 @@ from __future__ import annotations
 import logging
 import re
 import shlex
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
+from datetime import datetime
 from hashlib import sha256
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 
-from trimaran.client.client import AsyncClient
+from trimaran.client.base_client import BaseClient
 from trimaran.client.declarations import differences
 from trimaran.client.errors import AccessDenied, Full, NotFound
+from trimaran.client.messages import AsyncMessage
 from trimaran.tasks.app import App, TaskSchedule
-from trimaran.tasks.queue_setup import warn_once
-from trimaran.tasks.signature import read_body
+from trimaran.tasks.queue_setup import DeclarationNotApplied, warn_once
+from trimaran.tasks.signature import CallBody, read_body
 
 NAME_CHARACTERS_MAX = 80
 log = logging.getLogger("trimaran")
 
 
-async def sync_schedules(app: App, client: AsyncClient) -> None:
-    """Create or update the schedules of periodic tasks, and log those whose tasks are no longer periodic."""
-    schedules = named_schedules(app)
-    for name, schedule in schedules.items():
-        if (cause := await _try_storing(client, name, schedule)) is not None:
-            warn_once(app, f"schedule {name} {cause}. To store it, {_remedy(name, schedule)}")
-    for queue in sorted({schedule.task.queue for schedule in schedules.values()}):
-        # A worker that was limited to other queues with `--queue` may have no rights on this queue.
-        with suppress(AccessDenied, NotFound):
-            await _warn_if_fifo(app, client, queue)
-    with suppress(AccessDenied):
-        await _warn_of_removed_tasks(app, client, schedules)
+async def sync_schedules(app: App, client: BaseClient, chosen: Sequence[str] = ()) -> None:
+    """Create or update the schedules of periodic tasks.
 
-
-async def _try_storing(client: AsyncClient, name: str, schedule: TaskSchedule) -> str | None:
-    """Make the schedule in the cluster match `schedule`.
-
-    Returns None on success, or else the reason for the failure.
+    Raises `DeclarationNotApplied` if a schedule is missing or outdated, and the access key may not change it. For a
+    worker that serves only the `chosen` queues, the schedules of other queues cause a warning instead.
     """
+    for name, schedule in named_schedules(app).items():
+        request = await _request(client, schedule)
+        try:
+            stored = await _read(client, name)
+        except AccessDenied as refusal:
+            cause = f"this access key cannot read it. {refusal.remedy}"
+            warn_once(
+                app, f"schedule {name} may be missing or outdated: {cause}. To store it, {_remedy(name, request)}"
+            )
+            continue
+        try:
+            await _store(client, name, request, stored)
+        except (AccessDenied, Full) as refusal:
+            detail = f"schedule {name} is {'outdated' if stored else 'missing'}"
+            remedy = f"To store it, {_remedy(name, request)}"
+            # `Full` must not stop a worker from starting, because workers free space by consuming messages.
+            if isinstance(refusal, AccessDenied) and (not chosen or schedule.task.queue in chosen):
+                raise DeclarationNotApplied.after(refusal, detail, remedy) from None
+            warn_once(app, f"{detail}: {refusal.title}. {remedy}")
+
+
+async def is_obsolete(app: App, message: AsyncMessage[str], body: CallBody) -> bool:
+    """Whether a worker created the schedule of this job, and the job's task does not have that schedule here.
+
+    If the task has moved to another schedule, a job from before that schedule's creation is still due.
+    """
+    sender = message.raw["schedule"]
+    if body.arguments or sender not in _names(message.queue.name, body.task):
+        return False
+    for name, schedule in named_schedules(app).items():
+        if schedule.task.name == body.task:
+            return name != sender and await _existed_at(message.queue.client, name, message.raw["occurrence"])
+    return True
+
+
+async def _existed_at(client: BaseClient, name: str, time: str) -> bool:
+    """Whether a schedule existed at a time. One that the access key cannot read is taken to have existed."""
     try:
         stored = await _read(client, name)
-    except AccessDenied as refusal:
-        return f"may be missing or outdated, because this access key cannot read it. {refusal.remedy}"
-    try:
-        await _store(client, name, schedule, stored)
-    except (AccessDenied, Full) as refusal:
-        cause = "this access key may not change it" if isinstance(refusal, AccessDenied) else refusal.title
-        return f"is {'outdated' if stored else 'missing'}: {cause}"
-    return None
+    except AccessDenied:
+        return True
+    return bool(stored) and datetime.fromisoformat(stored["created"]) <= datetime.fromisoformat(time)
 
 
-def _remedy(name: str, schedule: TaskSchedule) -> str:
-    if schedule.priority:  # The command `trimaran schedules set` has no flag for a priority.
-        return "run: trimaran needs MODULE:APP | trimaran apply -"
-    request = schedule.request()
+async def _request(client: BaseClient, schedule: TaskSchedule) -> dict[str, Any]:
+    """Return a schedule in the format of the HTTP API, as its stored queue needs it."""
+    # A worker that was limited to other queues with `--queue` may have no rights on this queue.
+    with suppress(AccessDenied, NotFound):
+        queue = await client.nodes.request("GET", f"/v1/queues/{quote(schedule.task.queue, safe='')}")
+        return schedule.request(is_fifo=queue.document["settings"]["fifo"])
+    return schedule.request()
+
+
+def _remedy(name: str, request: dict[str, Any]) -> str:
+    if request["message"].keys() != {"body"}:  # The command `trimaran schedules set` has no flag for message options.
+        return "run `trimaran needs MODULE:APP | trimaran apply -`"
     words = ["trimaran", "schedules", "set", name, request["queue"], request["message"]["body"], "--overlap", "skip"]
     if "cron" in request:
         words += ["--cron", request["cron"], "--time-zone", request.get("time_zone", "UTC")]
     else:
         words += ["--every", f"{request['every_ms']}ms"]
-    return f"run: {shlex.join(words)}"
+    return f"run `{shlex.join(words)}`"
 
 
-async def _warn_if_fifo(app: App, client: AsyncClient, queue: str) -> None:
-    if (await client.queue(queue).info())["settings"]["fifo"]:
-        for task in (schedule.task for schedule in app.schedules if schedule.task.queue == queue):
-            warn_once(
-                app,
-                f"periodic task {task.name} never runs, because the FIFO queue {queue} needs a group for each job: "
-                "give the task another queue",
-            )
-
-
-async def _warn_of_removed_tasks(app: App, client: AsyncClient, known: Collection[str]) -> None:
-    async for stored in _list(client):
-        name = stored["schedule"]
-        if name not in known and stored.get("queue") in app.queue_names and (task := periodic_task(stored)):
-            warn_once(
-                app,
-                f"schedule {name} enqueues task {task}, which is not periodic in this application. If the task was "
-                f"removed, run: trimaran schedules delete {name}",
-            )
-
-
-async def restore_schedules(app: App, client: AsyncClient, queues: Sequence[str]) -> None:
+async def restore_schedules(app: App, client: BaseClient, queues: Sequence[str]) -> None:
     """Create the missing schedules of these queues. Existing ones stay, as a newer release may have changed them."""
     for name, schedule in named_schedules(app).items():
         if schedule.task.queue in queues and not await _read(client, name):
-            await _store(client, name, schedule, {})
+            await _store(client, name, await _request(client, schedule), {})
             log.warning("schedule %s was missing, and has been created again", name)
 
 
@@ -116,31 +125,23 @@ def _names(queue: str, task: str) -> tuple[str, str]:
     return name, name[: NAME_CHARACTERS_MAX - len(suffix)] + suffix
 
 
-async def _read(client: AsyncClient, name: str) -> dict[str, Any]:
+async def _read(client: BaseClient, name: str) -> dict[str, Any]:
     """Return a stored schedule, or an empty dictionary if there is none."""
     try:
-        return await client.schedule(name).info()
+        stored: dict[str, Any] = (await client.nodes.request("GET", f"/v1/schedules/{name}")).document
     except NotFound:
         return {}
+    return stored
 
 
-async def _store(client: AsyncClient, name: str, schedule: TaskSchedule, stored: dict[str, Any]) -> None:
-    """Write `schedule` to the cluster if it differs from `stored`, the version that the cluster has now.
+async def _store(client: BaseClient, name: str, request: dict[str, Any], stored: dict[str, Any]) -> None:
+    """Write a schedule to the cluster if it differs from `stored`, the version that the cluster has now.
 
     The stored values of `paused` and `catch_up` are kept, because an operator may have set them.
     """
-    request = schedule.request()
     if differences(stored, request):
         kept = {field: stored[field] for field in ("paused", "catch_up") if field in stored}
-        await client.request("PUT", f"/v1/schedules/{name}", request | kept)
-
-
-async def _list(client: AsyncClient) -> AsyncIterator[dict[str, Any]]:
-    query = ""
-    while page := (await client.request("GET", f"/v1/schedules?limit=1000{query}"))["schedules"]:
-        for stored in page:
-            yield stored
-        query = f"&after={page[-1]['schedule']}"
+        await client.nodes.request("PUT", f"/v1/schedules/{name}", request | kept, by_program=True)
 
 
 def periodic_task(stored: dict[str, Any]) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import compress
 from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
 from trimaran.client.base_client import BaseClient
@@ -17,20 +18,20 @@ from trimaran.client.tracing import TRACE_ATTRIBUTES
 from trimaran.tasks.middleware import Call
 from trimaran.tasks.signature import CallBody, write_body
 from trimaran.tasks.task import BoundTask, Task, TaskOptions
-from trimaran.tasks.unique import Collisions, scoped_key
+from trimaran.tasks.unique import DEDUP_ID_BYTES_MAX, KEY_BYTES_MAX, has_unscoped_job, scoped
 
 T = TypeVar("T")
 BATCH_CALLS_MAX = 1000
 """The most messages that a transaction can send."""
+LOOKUPS_MAX = 16
+"""The most unique keys of a batch that are looked up at the same time."""
 
 
 class Producer(Protocol):
     """The part of `App` that enqueuing needs."""
 
     enqueue_timeout_s: float | None
-    unique_per_task: bool
     workflow_fallback: bool
-    collisions: Collisions
 
     def apply_middleware(self, call: Call, handler: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
         """Call `handler` through the middleware chain."""
@@ -60,21 +61,25 @@ async def send_call(
     """Enqueue a call, creating the queue if necessary. Returns the queue name and the message id."""
     call = Call(task, arguments, dict(options.get("attributes", {})))
     queue = client.queue(options.get("queue", task.queue), str)
+    ids: list[int] = []
 
     async def send() -> int:
-        body = Unlabelled(task.signature.body(call.arguments))
+        call_body, message_options = _encode(call, options)
+        body = Unlabelled(write_body(call_body))
         idempotency_key = options.get("idempotency_key")
-        message_options = _message_options(app, options, call)
+        if call_body.key and await has_unscoped_job(client, queue.name, task.name, call_body.key):
+            message_options["key"] = call_body.key
         try:
-            return await queue.send(body, idempotency_key=idempotency_key, **message_options)
+            ids.append(await queue.send(body, idempotency_key=idempotency_key, **message_options))
         except NotFound:
             await app.create_queue(queue)
-            return await queue.send(body, idempotency_key=idempotency_key, **message_options)
+            ids.append(await queue.send(body, idempotency_key=idempotency_key, **message_options))
+        return ids[-1]
 
-    job_id = await app.apply_middleware(call, lambda: within_timeout(app, send()))
-    if options.get("unique") and not app.unique_per_task and job_id:  # Middleware may have dropped the call.
-        await app.collisions.check(client, [(task.name, queue.name, job_id)])
-    return queue.name, job_id
+    await app.apply_middleware(call, lambda: within_timeout(app, send()))
+    if not ids:
+        raise _not_enqueued(task)
+    return queue.name, ids[-1]
 
 
 async def encode_call(app: Producer, bound: BoundTask[Any], arguments: dict[str, Any]) -> EncodedCall:
@@ -89,13 +94,12 @@ async def encode_call(app: Producer, bound: BoundTask[Any], arguments: dict[str,
     encoded: list[EncodedCall] = []
 
     async def encode() -> None:
-        body = task.signature.encode(call.arguments)
-        message_options = encode_options(_message_options(app, options, call))
-        encoded.append(EncodedCall(options.get("queue", task.queue), body, message_options))
+        body, message_options = _encode(call, options)
+        encoded.append(EncodedCall(options.get("queue", task.queue), body, encode_options(message_options)))
 
     await app.apply_middleware(call, encode)
     if not encoded:
-        raise RuntimeError(f"middleware skipped call_next() for task {task.name}, so nothing was enqueued")
+        raise _not_enqueued(task)
     return encoded[-1]
 
 
@@ -105,25 +109,33 @@ async def send_batch(
     """Enqueue calls atomically. Returns the queue name and the message id of each."""
     if len(calls) > BATCH_CALLS_MAX:
         raise ValueError(f"a batch has at most {BATCH_CALLS_MAX} calls, not {len(calls)}: split it")
-    messages = []
+    encoded = []
     trace = {}
     for bound in calls:
         if not isinstance(bound, BoundTask):
             raise TypeError(f"a batch consists of calls such as task.bind(7), not {bound!r:.100}")
-        queue, body, options = await encode_call(app, bound, bound.copy_arguments())
+        encoded.append(await encode_call(app, bound, bound.copy_arguments()))
         if idempotency_key is not None:
             # A retry has other spans, but must have an identical body. The node copies these headers to the messages.
-            attributes = options.get("attributes", {})
+            attributes = encoded[-1].options.get("attributes", {})
             trace = {name: str(attributes.pop(name)) for name in TRACE_ATTRIBUTES if name in attributes}
-        messages.append(Outgoing(queue, options | {"body": write_body(body)}))
-    if not messages:
-        return []
-    ids = await within_timeout(app, transact(app, client, messages, idempotency_key=idempotency_key, trace=trace))
-    places = [(queue, message_id) for (queue, _), message_id in zip(messages, ids, strict=True)]
-    unique = [(call.task.name, *place) for call, place in zip(calls, places, strict=True) if call.options.get("unique")]
-    if unique and not app.unique_per_task:
-        await app.collisions.check(client, unique)
-    return places
+
+    async def send() -> list[int]:
+        await _use_unscoped_keys(client, [call for call in encoded if call.body.key])
+        messages = [Outgoing(queue, options | {"body": write_body(body)}) for queue, body, options in encoded]
+        return await transact(app, client, messages, idempotency_key=idempotency_key, trace=trace)
+
+    ids = await within_timeout(app, send()) if encoded else []
+    return [(call.queue, message_id) for call, message_id in zip(encoded, ids, strict=True)]
+
+
+async def _use_unscoped_keys(client: BaseClient, calls: Sequence[EncodedCall]) -> None:
+    """Make each unique call a duplicate of the job that `has_unscoped_job` finds for it."""
+    for start in range(0, len(calls), LOOKUPS_MAX):
+        part = calls[start : start + LOOKUPS_MAX]
+        found = await asyncio.gather(*(has_unscoped_job(client, queue, body.task, body.key) for queue, body, _ in part))
+        for call in compress(part, found):
+            call.options["key"] = call.body.key
 
 
 async def transact(
@@ -173,8 +185,18 @@ async def _limited(request: Awaitable[T], timeout_s: float) -> T:
         ) from None
 
 
-def _message_options(app: Producer, options: TaskOptions, call: Call) -> Options:
+def _encode(call: Call, options: TaskOptions) -> tuple[CallBody, Options]:
+    """Return the body and the options of a call's message. Its unique key and dedup id apply only to its task."""
+    body = call.task.signature.encode(call.arguments)
     given = {name: value for name, value in options.items() if name not in ("queue", "idempotency_key", "attributes")}
-    if app.unique_per_task and options.get("unique") and (key := options.get("key")):
-        given["key"] = scoped_key(call.task.name, key)
-    return cast(Options, given | {"attributes": call.attributes} if call.attributes else given)
+    # The cluster refuses values that are empty or not strings, so those stay as they are.
+    if options.get("unique") and isinstance(key := options.get("key"), str) and key:
+        body.key = key
+        given["key"] = scoped(body.task, key, KEY_BYTES_MAX)
+    if isinstance(dedup_id := options.get("dedup_id"), str) and dedup_id:
+        given["dedup_id"] = scoped(body.task, dedup_id, DEDUP_ID_BYTES_MAX)
+    return body, cast(Options, given | {"attributes": call.attributes} if call.attributes else given)
+
+
+def _not_enqueued(task: Task[Any, Any, Any]) -> RuntimeError:
+    return RuntimeError(f"middleware skipped call_next() for task {task.name}, or hid its error: nothing was enqueued")

@@ -46,6 +46,8 @@ class CallBody(msgspec.Struct, omit_defaults=True):
     keywords: list[str] = []
     is_bound: bool = True
     """See `Arguments` for these two."""
+    key: str = ""
+    """The key that the caller gave to a unique job. The message's own key also has the task's name."""
 
 
 read_body = msgspec.json.Decoder(CallBody).decode

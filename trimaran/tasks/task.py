@@ -102,7 +102,7 @@ class Task(Generic[P, R, T]):
     def job(self, job_id: int, *, queue: str | None = None) -> Job[T]:
         """Return a handle for an existing job, which any process may have enqueued.
 
-        The id is not checked against this task. It matches any job in the queue, even a job of another task.
+        If the id is that of another task's job, the handle's methods raise `NotFound`.
 
         Args:
             job_id: The job's `id`.
@@ -111,11 +111,12 @@ class Task(Generic[P, R, T]):
         return Job(JobRef(self.app, self.signature, queue or self.queue, job_id))
 
     def ajob(self, job_id: int, *, queue: str | None = None) -> AsyncJob[T]:
-        """Like `job`, but return an `AsyncJob`.
-
-        The id is not checked against this task. It matches any job in the queue, even a job of another task.
-        """
+        """Like `job`, but return an `AsyncJob`."""
         return AsyncJob(JobRef(self.app, self.signature, queue or self.queue, job_id))
+
+    def enqueued(self, queue: str, job_id: int) -> JobRef[T]:
+        """Internal: return the reference to a job of this task that has just been enqueued."""
+        return JobRef(self.app, self.signature, queue, job_id, is_checked=True)
 
     def __repr__(self) -> str:
         return f"<task {self.name}>"
@@ -133,14 +134,14 @@ class TaskWithOptions(Generic[P, T]):
         arguments = self._task.signature.bind(args, kwargs)
         app = self._task.app
         queue, job_id = in_background(app.send(app.client.core, self._task, arguments, self._options))
-        return self._task.job(job_id, queue=queue)
+        return Job(self._task.enqueued(queue, job_id))
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> AsyncJob[T]:
         """The asyncio version of `enqueue`."""
         arguments = self._task.signature.bind(args, kwargs)
         app = self._task.app
         queue, job_id = await app.send(await app.async_client(), self._task, arguments, self._options)
-        return self._task.ajob(job_id, queue=queue)
+        return AsyncJob(self._task.enqueued(queue, job_id))
 
     def bind(self, *args: P.args, **kwargs: P.kwargs) -> BoundTask[T]:
         """Return a call with these options, without enqueuing it. See `Task.bind`."""

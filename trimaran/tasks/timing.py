@@ -10,11 +10,20 @@ EVERY_MS_MIN = 1000
 EVERY_MS_MAX = 366 * 24 * 3600 * 1000
 
 
-def schedule_times(cron: str, time_zone: str, every: Duration | None) -> dict[str, Any]:
-    """Return the timing in the format of the HTTP API. Raises `ValueError` if the cluster would reject it."""
+def schedule_times(cron: str, time_zone: str, every: Duration | None) -> dict[str, Any] | None:
+    """Return the timing in the format of the HTTP API, or None if the task is not periodic.
+
+    Raises `ValueError` if the cluster would reject the timing.
+    """
+    if cron and every is not None:
+        raise ValueError("cron and every cannot be combined: give only one of them")
     if cron:
         return _cron_times(cron, time_zone)
-    every_ms = milliseconds(every or 0)
+    if time_zone != "UTC":
+        raise ValueError("time_zone applies only to cron: omit it, or give a cron expression such as '0 3 * * *'")
+    if every is None:
+        return None
+    every_ms = milliseconds(every)
     if not EVERY_MS_MIN <= every_ms <= EVERY_MS_MAX:
         raise ValueError(f"every must be from a second to a year, not {every!r}")
     return {"every_ms": every_ms}

@@ -59,7 +59,8 @@ class Worker:
         queues: The names of the queues to consume. By default, the worker consumes all queues that the application or
             its tasks name. A dead-letter queue is included only if a task uses it.
         grace: How long running tasks may take to finish after `stop` is called.
-        lease: If this worker hangs or its machine is lost, other workers get its jobs after this time.
+        lease: If this worker hangs or its machine is lost, other workers get its jobs after this time. The
+            default is the `lease` setting of each queue.
     """
 
     def __init__(
@@ -69,12 +70,14 @@ class Worker:
         concurrency: int = CONCURRENCY,
         queues: Sequence[str] = (),
         grace: Duration = GRACE_S,
-        lease: Duration = LEASE_S,
+        lease: Duration | None = None,
     ) -> None:
         self.app = app
         self.concurrency = concurrency
         self._grace_s = milliseconds(grace) / 1000
         self._lease = lease
+        self._leases_s: dict[str, float] = {}
+        """The length of a lease in each queue, once the queues are set up."""
         self._name = ""
         self._busy = 0
         self._started = 0
@@ -122,12 +125,12 @@ class Worker:
 
         Raises:
             APIError: The cluster rejected the worker, for example because its access key lacks permission.
-            TrimaranError: A required start hook failed.
+            TrimaranError: A start hook failed.
         """
         self._loop = asyncio.get_running_loop()
         async with self.app.create_client() as client:
             can_stop = self._runner.cancellable.__contains__
-            self._prefetcher = Prefetcher(self._on_fetched, self._lease, name=self._name, can_stop=can_stop)
+            self._prefetcher = Prefetcher(self._on_fetched, name=self._name, can_stop=can_stop)
             startup = asyncio.create_task(self._start(client))
             stop = asyncio.create_task(self._stop.wait())
             try:
@@ -159,16 +162,23 @@ class Worker:
         while True:
             try:
                 self._queues = await set_up_worker_queues(self.app, client, self._chosen_queues)
-                await sync_schedules(self.app, client)
+                await sync_schedules(self.app, client, self._chosen_queues)
+                self._leases_s = {name: await self._lease_s(client, name) for name in self._queues}
                 break
             except Unavailable as error:
                 log.warning("waiting for the cluster: %s", error)
         await self._start_fetching(client)
 
+    async def _lease_s(self, client: AsyncClient, queue: str) -> float:
+        if self._lease is not None:
+            return milliseconds(self._lease) / 1000
+        lease_ms: int = (await client.queue(queue).info())["settings"]["lease_ms"]
+        return lease_ms / 1000 or LEASE_S
+
     async def _start_fetching(self, client: AsyncClient) -> None:
         await self._prefetcher.resume(self.concurrency)
         for name in self._queues:
-            await self._prefetcher.add_queue(client.queue(name, str))
+            await self._prefetcher.add_queue(client.queue(name, str), self._leases_s[name])
         log.info(
             "worker started: %d %s registered, queues %s, concurrency %d",
             len(self.app.tasks),
@@ -239,8 +249,7 @@ class Worker:
         if self._stop.is_set():
             return
         if isinstance(error, TrimaranError) and not isinstance(error, Unavailable | NotFound):
-            self._error = error
-            self.stop()
+            self._fail(error)
             return
         if isinstance(error, NotFound):
             try:
@@ -252,6 +261,11 @@ class Worker:
             except TrimaranError as rejection:
                 log.warning("could not restore the schedules of periodic tasks: %s", rejection)
         await self._prefetcher.resume()
+
+    def _fail(self, error: Exception) -> None:
+        """Shut down gracefully, and make `run` raise `error`."""
+        self._error = error
+        self.stop()
 
     async def _restore(self) -> None:
         """Create the queues and schedules that the cluster no longer has."""

@@ -91,7 +91,8 @@ class JobLog:
                 for name, text in (body.arguments or {}).items()
                 if name not in (ARGUMENT, plan.ARGUMENT)
             }
-        options = message.get("key", ""), message.get("group", ""), message.get("priority", 0), message["attributes"]
+        key = body.key or message.get("key", "")
+        options = key, message.get("group", ""), message.get("priority", 0), message["attributes"]
         return EnqueuedJob(body.task, arguments, queue, message["message_id"], *options)
 
 

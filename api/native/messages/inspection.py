@@ -32,7 +32,7 @@ from trimaran.api.http.request import (
 from trimaran.api.http.times import read_time, timestamp
 from trimaran.api.native.messages.final_states import final_state_out, not_found, redact
 from trimaran.api.native.messages.pushed import FailedResponseOut, failed_response_of, webhook_id_of
-from trimaran.api.native.messages.tasks import add_tasks
+from trimaran.api.native.messages.tasks import add_tasks, task_of
 from trimaran.api.openapi.examples import AT, WEBHOOK_ID, Example
 from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route, Section, in_query
 from trimaran.api.push import failed_responses
@@ -88,6 +88,7 @@ class HistoryOut(msgspec.Struct):
     webhook_id: Annotated[str, describe("Its id in push requests, if push is on.")] | UnsetType = UNSET
     failed_response: FailedResponseOut | UnsetType = UNSET
     traceback: Annotated[str, describe("The message's `traceback`, if the key may read its body.")] | UnsetType = UNSET
+    task: Annotated[str, describe("The task that it calls, while stored. Not for a `monitor` key.")] | UnsetType = UNSET
 
 
 class CompletionOut(msgspec.Struct):
@@ -212,6 +213,10 @@ async def get_message_history(request: web.Request) -> web.Response:
         out.fate = final_state_out(redact(history.final_state, request[GRANT]))
     if isinstance(history, HistoryWithTraceback) and request[GRANT].may(Right.READ, operation.queue):
         out.traceback = history.traceback
+    if history.here:
+        out.task = await task_of(request, operation.queue, operation.queue, message_id) or UNSET
+    elif (final := history.final_state) is not None and final.queue:
+        out.task = await task_of(request, operation.queue, final.queue, final.message_id) or UNSET
     out.webhook_id = await webhook_id_of(request, operation.queue, message_id) or UNSET
     sources = [(event.who, event.message_id) for event in history.events if event.what == ARRIVED]
     out.failed_response = await failed_response_of(request, [(operation.queue, message_id), *sources]) or UNSET

@@ -8,8 +8,10 @@ from typing import Any
 
 from aiohttp import web
 
-from trimaran.api.gateway.submit import continue_local_read, submit
+from trimaran.api.access.authentication import GRANT
+from trimaran.api.gateway.submit import continue_local_read, router_of, submit
 from trimaran.api.http.problem import Problem
+from trimaran.api.http.request import SETTINGS
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import StoredMessage
@@ -23,6 +25,7 @@ from trimaran.storage.operations.search import (
 )
 from trimaran.storage.queries.task_arguments import format_arguments
 from trimaran.storage.queries.task_names import find_call
+from trimaran.storage.rights import Right
 
 SUMMARY_QUERIES_MAX = 20
 """The maximum number of queries that fetch the task summaries for one list of messages. Each query reads up to a
@@ -70,6 +73,24 @@ async def read_summaries(
             found |= {message.info.message_id: (message, task) for message, task in summaries_in(page)}
             message_ids = message_ids[page.total if page.resume is None else page.resume[1] :]
     return found
+
+
+async def task_of(request: web.Request, source: str, queue: str, message_id: int) -> str:
+    """Return the task that a message calls, or "". The message was sent to `source`, and is now in `queue`.
+
+    A key that may only send to `source` gets the name too, so that a producer can tell its jobs apart. The query
+    therefore bypasses the check of rights.
+    """
+    grant = request[GRANT]
+    if not (grant.may(Right.SEND, source) or grant.may(Right.READ, source)):
+        return ""
+    wanted = SummarizeMessages(queue, [message_id])
+    if request.query.get("consistency") == "local":
+        page = (await continue_local_read(request, wanted)).outcome
+    else:
+        timeout_ms = request.config_dict[SETTINGS].request_timeout_ms
+        page = (await router_of(request).submit(wanted, timeout_ms=timeout_ms)).outcome
+    return page.tasks[0].name if isinstance(page, Browsed) and page.tasks else ""
 
 
 async def add_tasks(

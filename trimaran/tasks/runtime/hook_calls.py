@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextvars import Context, copy_context
 from functools import partial
 from typing import Any
 
 from trimaran.client.errors import TrimaranError
 from trimaran.tasks.app import App
+from trimaran.tasks.completion import complete
 from trimaran.tasks.execution import Execution
 from trimaran.tasks.runtime.frames import clear_frames
 from trimaran.tasks.runtime.threads import Threads
@@ -21,20 +22,14 @@ log = logging.getLogger("trimaran.tasks")
 
 
 class StartHookFailed(TrimaranError):
-    """A required start hook has raised an exception, which has been logged."""
+    """A start hook has raised an exception, which has been logged."""
 
 
 async def call_start_hooks(app: App, threads: Threads) -> None:
-    """Call the start hooks in the caller's context. Raises `StartHookFailed` if a required one fails."""
+    """Call the start hooks in the caller's context. Raises `StartHookFailed` if one fails."""
     for hook in app.start_hooks:
-        if await _call(hook, threads):
-            continue
-        if hook in app.required_hooks:
-            raise StartHookFailed(f"the required start hook {_name(hook)} failed: see its exception in the log")
-        log.warning(
-            "the worker takes jobs although %s failed. If tasks depend on it, use @app.on_start(required=True)",
-            _name(hook),
-        )
+        if not await _call(hook, threads):
+            raise StartHookFailed(f"the start hook {_name(hook)} failed: see its exception in the log")
 
 
 async def call_stop_hooks(app: App, threads: Threads) -> None:
@@ -63,8 +58,7 @@ async def _call(
         else:
             call = partial(_call_blocking, hook, arguments)
             result = await threads.submit(call if thread_context is None else partial(thread_context.run, call))
-        if inspect.isawaitable(result):
-            await result
+        await complete(result, "hook", _wait)
     except BaseException as error:
         task = asyncio.current_task()
         if task is None or (isinstance(error, asyncio.CancelledError) and task.cancelling()):
@@ -72,6 +66,11 @@ async def _call(
         log.exception("hook %s failed", _name(hook))
         return False
     return result is not _FAILED
+
+
+async def _wait(work: Awaitable[Any]) -> Any:
+    """Await what a hook has returned, unless that is a background task, which may run for as long as the worker."""
+    return None if isinstance(work, asyncio.Task) else await work
 
 
 def _call_blocking(hook: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:

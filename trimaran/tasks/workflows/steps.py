@@ -11,6 +11,7 @@ import msgspec
 
 from trimaran.client.errors import APIError, DeadLetter, RetryLater, TrimaranError
 from trimaran.client.messages import AsyncMessage
+from trimaran.tasks.ownership import RESULT_BYTES_MAX, marked
 from trimaran.tasks.signature import NO_RESULT, Arguments, CallBody, NoResult, limit_note
 from trimaran.tasks.task import Task
 from trimaran.tasks.workflows import results
@@ -79,7 +80,7 @@ async def finish_step(
         raise DeadLetter(f"the workflow cannot continue: {note.removeprefix(NO_RESULT)}")
     if isinstance(step, Run):
         return await commit_when_possible(message, fallback.completion(app, message, task, step, note), on_wait)
-    params = {"receipt": message.receipt, "note": limit_note(note)}
+    params = {"receipt": message.receipt, "note": marked(limit_note(note, RESULT_BYTES_MAX), task.name)}
     if step.use != "none":
         params["result"] = header + note
     request = message.queue.client.nodes.request
