@@ -3,7 +3,7 @@
 import json
 import shlex
 import signal
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from uuid import uuid4
 
@@ -64,7 +64,8 @@ class Source:
         self.channel.queue_declare(self.name, durable=True, arguments={"x-queue-type": kind, **arguments})
 
     def publish(self, body, **properties):
-        self.channel.basic_publish("", self.name, body, BasicProperties(**properties), mandatory=True)
+        label = {"content_type": "text/plain"} if isinstance(body, str) else {}
+        self.channel.basic_publish("", self.name, body, BasicProperties(**label | properties), mandatory=True)
 
     def status(self, name=None):
         return self.channel.queue_declare(name or self.name, passive=True).method
@@ -98,8 +99,9 @@ def test_rabbitmq_bridge_killed_before_its_ack_stores_messages_with_ids_once_and
     assert len(bodies(orders)) == 5
     source.wait_for_return(6)
     source.publish("same id, another body", message_id=f"{0:0255}")
+    source.publish("0", message_id=f"{0:0255}")
     source.drain(programs, orders)
-    assert bodies(orders) == [*"0011223344", "same id, another body", "last"]
+    assert bodies(orders) == [*"0011223344", "same id, another body", "0", "last"]
 
 
 def test_rabbitmq_bridge_keeps_equal_messages_without_ids_and_marks_its_one_duplicate(source, programs, orders):
@@ -123,14 +125,15 @@ def test_rabbitmq_bridge_converts_awkward_messages(source, programs, orders):
     headers = {"null": None, "flag": False, "ratio": 0.5, "raw": b"\xff", "table": {"a": [1]}, "sum": Decimal("1.5")}
     source.publish("headers", headers=headers | {"long": -(2**63), "at": datetime(2020, 1, 2, tzinfo=UTC)})
     source.publish('{"n": 1.10}', content_type="application/json", correlation_id="7", timestamp=5, expiration="900000")
-    source.publish("urgent", priority=20)
-    for body in (b"", b"\xff\x00", "é\0", "x" * MIB):
+    source.publish("urgent", priority=20, headers={"priority": "high"})
+    for body in (b"", b"\x08\x01", b"\xff\x00", "é\0", "x" * MIB):
         source.publish(body)
     source.drain(programs, orders)
 
-    assert bodies(orders) == ["retried", "headers", '{"n": 1.10}', "urgent", "", b"\xff\0", "é\0", "x" * MIB, "last"]
+    binary = [b"", b"\x08\x01", b"\xff\0"]
+    assert bodies(orders) == [b"retried", "headers", '{"n": 1.10}', "urgent", *binary, "é\0", "x" * MIB, "last"]
     urgent, retried, with_headers, document = orders.receive_batch(4)
-    assert (urgent.body, urgent.priority) == ("urgent", 9)
+    assert (urgent.body, urgent.priority, urgent.attributes["header-priority"]) == ("urgent", 9, "high")
     assert json.loads(retried.attributes["x-death"])[0]["reason"] == "expired"
     assert with_headers.attributes == headers | {
         "null": "null",
@@ -139,7 +142,9 @@ def test_rabbitmq_bridge_converts_awkward_messages(source, programs, orders):
         "sum": '"1.5"',
         "at": '"2020-01-02 00:00:00+00:00"',
         "routing-key": source.name,
+        "content-type": "text/plain",
     }
+    assert datetime.fromisoformat(document.raw["expires"]) - document.sent_at == timedelta(seconds=900)
     assert document.body == {"n": 1.1}
     assert document.attributes.items() >= {"correlation-id": "7", "timestamp": 5, "expiration": "900000"}.items()
 
@@ -149,7 +154,7 @@ def test_rabbitmq_bridge_sets_refused_messages_aside_and_can_move_them_later(sou
     orders.create(body_bytes_max=10)
     source.publish("x" * (MIB + 1), user_id="guest", expiration="900000", headers={"CC": [source.name]})
     source.publish("crowded", headers={f"h{number}": number for number in range(65)})
-    source.publish("eleven long")
+    source.publish("eleven long", expiration="900000")
     source.drain(programs, orders)
     assert bodies(orders) == ["last"]
     assert programs.errors.count(f"set aside in {source.unmoved}: ") == source.status(source.unmoved).message_count == 3
@@ -164,6 +169,7 @@ def test_rabbitmq_bridge_sets_refused_messages_aside_and_can_move_them_later(sou
     orders.create(body_bytes_max=11)
     programs.start("rabbitmq_bridge.py", source.unmoved, "orders")
     programs.wait_until(lambda: bodies(orders) == ["last", "eleven long"])
+    assert ["expires" in message for message in orders.peek()] == [False, True]
     assert source.status(f"unmoved.{source.unmoved}").message_count == 1
 
 
@@ -190,7 +196,7 @@ def test_rabbitmq_bridge_keeps_equal_messages_in_a_queue_that_others_use(source,
     source.publish("equal")
     source.drain(programs, orders)
     assert bodies(orders) == ["theirs", "equal", "equal", "last"]
-    assert orders.info()["settings"] == settings | {"dedup_window_ms": 3_600_000}
+    assert orders.info()["settings"] == settings
 
 
 @pytest.mark.parametrize(("arguments", "kept"), [({}, False), ({"x-delivery-limit": -1}, True)])
@@ -258,7 +264,6 @@ def test_sqs_bridge_keeps_attributes_and_leaves_a_refused_message_in_place(old, 
     url = new.get_queue_url(QueueName="orders")["QueueUrl"]
     largest, typed = new.receive_message(QueueUrl=url, MaxNumberOfMessages=2, MessageAttributeNames=["All"])["Messages"]
     assert (largest["Body"], typed["Body"]) == ("x" * MIB, '{"n": 1.10}')
-    attributes["aNumber.long"]["DataType"] = "String"
     attributes["SentTimestamp"] = {"DataType": "Number", "StringValue": str(round(1000 * sent.timestamp()))}
     assert typed["MessageAttributes"] == attributes
 
@@ -269,8 +274,7 @@ def test_sqs_bridge_keeps_traces_and_the_values_of_numbers_in_a_queue_that_other
     new.send_message(QueueUrl=target, MessageBody="theirs")
     create_queue(PAGE, client.url)
     numbers = ["1541815603606036481", str(2**64 - 1), str(-(2**63)), "1798761600.123456"]
-    strings = [str(2**64), "0.12345678901234567891"]
-    sent = [*numbers, *strings, "0.00001"]
+    sent = [*numbers, str(2**64), "0.12345678901234567891", "0.00001", "+07"]
     attributes = {f"n{index}": {"DataType": "Number", "StringValue": text} for index, text in enumerate(sent)}
     root = f"Root=1-{'a' * 8}-{'b' * 24}"
     traces = [f"{root};Parent={'c' * 16};Sampled={flag}" for flag in (0, 1)]
@@ -285,8 +289,7 @@ def test_sqs_bridge_keeps_traces_and_the_values_of_numbers_in_a_queue_that_other
     theirs, *traced, last = new.receive_message(QueueUrl=target, MaxNumberOfMessages=10, **everything)["Messages"]
     assert (theirs["Body"], client.queue("orders").info()["settings"]["lease_ms"]) == ("theirs", 77_000)
     moved = {name: (each["DataType"], each["StringValue"]) for name, each in last["MessageAttributes"].items()}
-    expected = [("Number", text) for text in numbers] + [("String", text) for text in strings] + [("Number", "1e-05")]
-    assert [moved[name] for name in attributes] == expected
+    assert [moved[name] for name in attributes] == [("Number", text) for text in sent]
     assert [message["Attributes"]["AWSTraceHeader"] for message in traced] == traces
     assert moved["AWSTraceHeader"] == ("String", root)
 
@@ -294,7 +297,7 @@ def test_sqs_bridge_keeps_traces_and_the_values_of_numbers_in_a_queue_that_other
 def test_moved_dead_letters_are_redriven_only_with_a_destination(old, sqs, client, programs, orders):
     url = sqs.create_queue(QueueName="old-dead")["QueueUrl"]
     sqs.send_message(QueueUrl=url, MessageBody="failed")
-    dead = client.queue("orders-dead").create(dedup_window=3600)
+    dead = client.queue("orders-dead").create()
     programs.start("sqs_bridge.py", url, "orders-dead")
     programs.wait_until(lambda: bodies(dead) == ["failed"])
     assert not run(["redrive", "start", "orders-dead", "--wait", "--url", client.url])
@@ -311,13 +314,6 @@ def test_sqs_bridge_exits_at_a_full_queue_and_leaves_the_message(old, sqs, progr
     programs.run("sqs_bridge.py", url, "orders", status=1)
     assert "Full" in programs.errors
     assert (bodies(orders), bodies(old.queue("old"))) == (["first"], ["second"])
-
-
-@pytest.mark.parametrize("bridge", ["rabbitmq_bridge.py", "sqs_bridge.py"])
-def test_bridge_refuses_a_queue_without_deduplication(client, programs, bridge):
-    client.queue("orders").create()
-    programs.run(bridge, f"{client.url}/000000000000/old", "orders", status=1)
-    assert programs.errors == "orders does not deduplicate: set its dedup_window_ms\n"
 
 
 @pytest.mark.parametrize("bridge", ["rabbitmq_bridge.py", "sqs_bridge.py"])
