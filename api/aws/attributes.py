@@ -5,6 +5,7 @@
     String.json "{}"             "{}"; String.json             "{}"
     Number "42", Number.x "1.10" 42, 1.1; Number.x 1.10        42, 1.1
     Number "1e999"               "1e999"; Number               "1e999"
+    Number with too many digits  a float; Number and the text  the text
     Binary                       bytes; Binary                 base64 in JSON, bytes in msgpack
     String "true"                true                          true, if it was sent through another API
 
@@ -13,25 +14,15 @@ The stored type lets SQS return an attribute exactly as it was sent. See `storag
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
-from math import isfinite
 from typing import Any
 
 from trimaran.api.aws.digests import Attribute
+from trimaran.api.gateway.number_attributes import parse_number
 from trimaran.storage.properties import AttributeType
 
-_NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,5})?", re.ASCII)
-_NUMBER_CHARACTERS_MAX = 256
-"""Length limit of a number. SQS numbers have at most 38 digits, and parsing very long ones takes superlinear time."""
-_INTEGER = re.compile(r"[+-]?\d{1,20}", re.ASCII)
 _DEFAULT_TYPES = {str: "String", bool: "String", int: "Number", float: "Number", bytes: "Binary"}
 """The default SQS type for each Python type."""
-
-
-def is_number(text: str) -> bool:
-    """Whether SQS accepts the text as a number."""
-    return len(text) <= _NUMBER_CHARACTERS_MAX and _NUMBER.fullmatch(text) is not None
 
 
 def to_native(attributes: Mapping[str, Attribute]) -> tuple[dict[str, Any], dict[str, AttributeType]]:
@@ -39,7 +30,7 @@ def to_native(attributes: Mapping[str, Attribute]) -> tuple[dict[str, Any], dict
     values: dict[str, Any] = {}
     types: dict[str, AttributeType] = {}
     for name, (kind, text) in attributes.items():
-        value = values[name] = _number(text) if isinstance(text, str) and kind.startswith("Number") else text
+        value = values[name] = parse_number(text) if isinstance(text, str) and kind.startswith("Number") else text
         default_text = _text(value)
         if kind != _DEFAULT_TYPES[type(value)] or default_text != text or kind == "Binary":
             types[name] = AttributeType(kind, None if default_text == text else str(text))
@@ -58,16 +49,6 @@ def to_sqs(values: Mapping[str, Any], types: Mapping[str, AttributeType]) -> dic
                 stored_type.type, _text(value) if stored_type.text is None else stored_type.text
             )
     return converted
-
-
-def _number(text: str) -> int | float | str:
-    """Parse a number. Return the text unchanged if it overflows a 64-bit float."""
-    if _INTEGER.fullmatch(text):
-        integer = int(text)
-        if -(2**63) <= integer < 2**64:
-            return integer
-    number = float(text)
-    return number if isfinite(number) else text
 
 
 def _text(value: Any) -> str | bytes:

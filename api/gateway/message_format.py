@@ -12,6 +12,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.gateway.message_options import Delay, OptionsIn, OptionsOut, Priority, options_out
+from trimaran.api.gateway.number_attributes import is_number, is_rounded, parse_number
 from trimaran.api.gateway.tracing import TRACEPARENT, Trace, derived_attributes
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import invalid
@@ -39,6 +40,8 @@ BODY_JSON_NESTING_MAX = 60
 response.
 """
 _PIECE_BYTES = 64 * 1024
+_CONTENT_TYPE = "content-type"
+_JSON = "application/json"
 
 Attributes = Annotated[
     dict[str, str | int | float | bool],
@@ -47,7 +50,10 @@ Attributes = Annotated[
 _AttributeType = Annotated[str, describe(pattern=f"^{TYPE.pattern}$", maxLength=TYPE_CHARACTERS_MAX)]
 AttributeTypes = Annotated[
     dict[str, _AttributeType],
-    describe("Types of the attributes that need one: Binary for base64 values, or a label such as Number.int."),
+    describe(
+        "Types of the attributes that need one: Binary for base64 values, Number for the exact text of a number, or a "
+        "label such as Number.int."
+    ),
 ]
 JsonValue = Annotated[msgspec.Raw, describe("Any JSON value. Its text becomes the body. Not available in MessagePack.")]
 State = Literal["ready", "leased", "delayed", "dead"]
@@ -62,7 +68,7 @@ Batch = Annotated[list[_M], msgspec.Meta(min_length=1, max_length=BATCH_MESSAGES
 
 class MessageIn(OptionsIn):
     """A message to send. It has exactly one of `body` (any Unicode text, including NUL), `body_base64` (bytes) and
-    `body_json` (any JSON value).
+    `body_json` (any JSON value). With `body_json`, the attribute `content-type` defaults to `application/json`.
     """
 
     body: str | UnsetType = UNSET
@@ -72,19 +78,24 @@ class MessageIn(OptionsIn):
     attribute_types: AttributeTypes | UnsetType = UNSET
 
     def __post_init__(self) -> None:
-        """Use the source text of `body_json` as the body, so that numbers keep every digit."""
+        """Use the source text of `body_json` as the body, so that numbers keep every digit, and label it."""
         if self.body_json is not UNSET:
             if self.body is not UNSET or self.body_base64 is not UNSET:
                 raise ValueError("give only one of body, body_base64 and body_json")
             self.body = str(self.body_json, "utf-8")
             self.body_json = UNSET
+            if self.attributes is UNSET:
+                self.attributes = {}
+            self.attributes.setdefault(_CONTENT_TYPE, _JSON)
 
     def members(self) -> int:
         """Count the body, the options, the attributes and their types."""
         if self.attributes is UNSET:
             return 1 + OptionsIn.members(self)
         maps = [each for each in (self.attributes, self.attribute_types) if each is not UNSET]
-        return 1 + OptionsIn.members(self) + sum([1 + len(each) for each in maps])
+        # The label of `body_json` and its map were not in the request. Counting them could hide a repeated member.
+        added = 2 if self.attributes.get(_CONTENT_TYPE) is _JSON else 0
+        return 1 + OptionsIn.members(self) + sum([1 + len(each) for each in maps]) - added
 
 
 class PackedMessageIn(OptionsIn):
@@ -103,8 +114,8 @@ class _Change(RequestBody):
 
 
 class ChangeIn(_Change):
-    """Changes to a message. `attributes` replaces all attributes. `ttl_ms` counts from the message's due time, and 0
-    restores the queue's retention.
+    """Changes to a message. `attributes` replaces all attributes, but `content-type` stays unless it is given.
+    `ttl_ms` counts from the message's due time, and 0 restores the queue's retention.
     """
 
     attributes: Attributes | UnsetType = UNSET
@@ -189,16 +200,19 @@ def encode_attributes(
 ) -> bytes:
     """Encode `properties` with its attributes replaced by the request's. Raises `Problem`.
 
-    `trace` is added unless the attributes have their own, or would then exceed a limit.
+    The content type says how to read the body, so it stays unless the request has its own. `trace` is added unless the
+    attributes have their own, or would then exceed a limit.
     """
     attributes: dict[str, Any] = {} if params.attributes is UNSET else params.attributes
     types: dict[str, AttributeType] = {}
+    if _CONTENT_TYPE in properties.attributes:
+        attributes = {_CONTENT_TYPE: properties.attributes[_CONTENT_TYPE], **attributes}
     if attributes:
         _check_attributes(attributes, field)
     if params.attribute_types is not UNSET:
+        attributes = dict(attributes)  # A request may be encoded twice, so its own values must not change.
         for name, kind in params.attribute_types.items():
-            attributes[name] = _typed(attributes.get(name), kind, f"{field}.attribute_types.{name}")
-            types[name] = AttributeType(kind)
+            attributes[name], types[name] = _typed(attributes.get(name), kind, f"{field}.attribute_types.{name}")
     if trace and TRACEPARENT not in attributes and len(traced := {**attributes, **trace}) <= ATTRIBUTES_MAX:
         kept = encode_properties(msgspec.structs.replace(properties, attributes=traced, types=types))
         if len(kept) <= PROPERTIES_BYTES_MAX:
@@ -213,18 +227,21 @@ def encode_attributes(
 _TYPED = {"String": (str,), "Number": (int, float), "Binary": (bytes, str)}
 
 
-def _typed(value: Any, kind: str, field: str) -> Any:
-    """Check an attribute's value against its declared type, and decode it if it is base64. Raises `Problem`."""
+def _typed(value: Any, kind: str, field: str) -> tuple[Any, AttributeType]:
+    """Check an attribute's value against its declared type, and return both in their stored form. Raises `Problem`."""
     if not TYPE.fullmatch(kind) or len(kind) > TYPE_CHARACTERS_MAX:
         remedy = "Use String, Number or Binary, optionally with a label, such as Number.int."
         raise invalid(field, "not a valid attribute type", remedy, TYPE_CHARACTERS_MAX)
     base, _, _ = kind.partition(".")
+    if base == "Number" and type(value) is str and is_number(value):
+        number = parse_number(value)
+        return number, AttributeType(kind, None if str(number) == value else value)
     if type(value) not in _TYPED[base]:
         raise invalid(field, f"the attribute's value is not a {base}", "Use String for strings and Number for numbers.")
     if base != "Binary" or type(value) is bytes:
-        return value
+        return value, AttributeType(kind)
     try:
-        return base64.b64decode(value, validate=True)
+        return base64.b64decode(value, validate=True), AttributeType(kind)
     except ValueError:
         raise invalid(field, "the attribute's value is not base64", "Encode bytes as base64.") from None
 
@@ -268,7 +285,10 @@ def decode_message(stored: StoredMessage, *, raw: bool) -> dict[str, Any]:
     if properties.routing_key:
         out["routing_key"] = properties.routing_key
     types = {name: "Binary" for name, value in attributes.items() if type(value) is bytes}
-    types |= {name: each.type for name, each in properties.types.items()}
+    for name, each in properties.types.items():
+        types[name] = each.type
+        if each.text and is_rounded(attributes.get(name), each.text):
+            attributes[name] = each.text
     return out | {"attribute_types": types} if types else out
 
 

@@ -86,6 +86,19 @@ async def test_json_body_works_in_transactions_topics_and_schedules(node: Gatewa
     assert (await ask(node, "GET", "/v1/schedules/s"))["message"]["body"] == "[3]"
 
 
+async def test_json_body_is_labelled_and_keeps_its_label_when_the_attributes_are_replaced(node: Gateway) -> None:
+    own = {"content-type": "application/ld+json"}
+    await node.http.post(
+        f"{QUEUE}/messages", json={"messages": [{"body_json": 1}, {"body_json": 2, "attributes": own}]}
+    )
+    for change, first in (({"a": 1}, {"content-type": "application/json", "a": 1}), (own, own), ({}, own)):
+        await ask(node, "PATCH", f"{QUEUE}/messages/1", {"attributes": change})
+        assert [each["attributes"] for each in (await ask(node, "GET", f"{QUEUE}/messages"))["messages"]] == [
+            first,
+            own,
+        ]
+
+
 @pytest.mark.parametrize(
     ("content", "said"),
     [

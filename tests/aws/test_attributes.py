@@ -9,8 +9,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from trimaran.api.aws.attributes import is_number, to_native, to_sqs
+from trimaran.api.aws.attributes import to_native, to_sqs
 from trimaran.api.aws.digests import Attribute, md5_of_attributes, md5_of_body
+from trimaran.api.gateway.number_attributes import is_number
 from trimaran.storage.properties import AttributeType, Properties, decode_properties, encode_properties
 
 

@@ -8,7 +8,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from trimaran.api.aws.attributes import is_number
 from trimaran.api.aws.digests import Attribute
 from trimaran.api.aws.errors import AwsError, sns
 from trimaran.api.aws.names import DEFAULT_LOCATION, Location, is_fifo, queue_of_arn, subscription_name
@@ -17,6 +16,7 @@ from trimaran.api.aws.shapes import sns as shapes
 from trimaran.api.aws.sns.delivery_policies import effective_policy
 from trimaran.api.aws.sns.filter_errors import NESTED, check_policy
 from trimaran.api.aws.sns.unsupported import UNSUPPORTED_ATTRIBUTES, unsupported_attribute
+from trimaran.api.gateway.number_attributes import is_number
 from trimaran.api.push.endpoints import parse_url
 from trimaran.storage.settings import TOPIC_NAME
 from trimaran.storage.subscription_queues import is_subscription_queue, subscription_queue

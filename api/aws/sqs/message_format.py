@@ -7,11 +7,12 @@ import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from trimaran.api.aws.attributes import is_number, to_native, to_sqs
+from trimaran.api.aws.attributes import to_native, to_sqs
 from trimaran.api.aws.calls import invalid, missing, too_long
 from trimaran.api.aws.digests import Attribute, md5_of_attributes, md5_of_body
 from trimaran.api.aws.errors import sqs
 from trimaran.api.aws.shapes import sqs as shapes
+from trimaran.api.gateway.number_attributes import is_number
 from trimaran.api.gateway.tracing import (
     TRACE_ATTRIBUTES,
     TRACEPARENT,

@@ -51,7 +51,7 @@ function isPlain(value: unknown, depth: number): boolean {
 function write(given: unknown, path: string, ancestors: unknown[]): string {
   const refusal = (what: string, remedy = "Convert it to a JSON value") =>
     new TypeError(`JSON cannot represent ${what}${path && ` at ${path}`}. ${remedy}.`);
-  if (ArrayBuffer.isView(given)) throw refusal("bytes", "Convert them to base64, or send them as the whole body");
+  if (types.isUint8Array(given)) throw refusal("bytes", "Convert them to base64, or send them as the whole body");
   if (types.isDate(given) && Number.isNaN(given.getTime())) throw refusal("an invalid Date");
   const value = unwrapped(given);
   if (typeof value === "string" || typeof value === "boolean" || value === null) return JSON.stringify(value);

@@ -225,9 +225,9 @@ test("errors name their cause and a remedy, and never a secret", async (context)
   await assert.rejects(client.queue("absent").send("x"), { status: 404, type: "queue-not-found", outcome: "not_done" });
   await assert.rejects(client.queue("a/../b").send("x"), APIError);
   await assert.rejects(client.queue("absent").consume(String, { onError: String }).done, { status: 404 });
-  await assert.rejects(queue.send(undefined), /cannot be of type undefined/);
+  await assert.rejects(queue.send(undefined), /a value of type undefined/);
   for (const body of [new ArrayBuffer(1), new Blob(["x"]), new Map([[1, 2]]), Promise.resolve(1), Uint16Array.of(1)]) {
-    await assert.rejects(queue.send(body), new RegExp(`cannot be of type ${body.constructor.name}`));
+    await assert.rejects(queue.send(body), new RegExp(`a value of type ${body.constructor.name}`));
   }
   await assert.rejects(client.request("GET", "@other.invalid/"), /path from the root/);
   assert.throws(() => queue.consume(String, { concurrency: 0 }), /concurrency must be an integer from 1/);
