@@ -19,6 +19,7 @@ from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import RequestBody
 from trimaran.api.http.times import timestamp
 from trimaran.cluster.runtime.time_slices import time_slice
+from trimaran.common.media_types import CONTENT_TYPE, JSON, is_json_type
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.filters.fields import nesting, without_escapes
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, HOLD_MS_MAX, PROPERTIES_BYTES_MAX
@@ -40,8 +41,6 @@ BODY_JSON_NESTING_MAX = 60
 response.
 """
 _PIECE_BYTES = 64 * 1024
-_CONTENT_TYPE = "content-type"
-_JSON = "application/json"
 
 Attributes = Annotated[
     dict[str, str | int | float | bool],
@@ -86,7 +85,7 @@ class MessageIn(OptionsIn):
             self.body_json = UNSET
             if self.attributes is UNSET:
                 self.attributes = {}
-            self.attributes.setdefault(_CONTENT_TYPE, _JSON)
+            self.attributes.setdefault(CONTENT_TYPE, JSON)
 
     def members(self) -> int:
         """Count the body, the options, the attributes and their types."""
@@ -94,7 +93,7 @@ class MessageIn(OptionsIn):
             return 1 + OptionsIn.members(self)
         maps = [each for each in (self.attributes, self.attribute_types) if each is not UNSET]
         # The label of `body_json` and its map were not in the request. Counting them could hide a repeated member.
-        added = 2 if self.attributes.get(_CONTENT_TYPE) is _JSON else 0
+        added = 2 if self.attributes.get(CONTENT_TYPE) is JSON else 0
         return 1 + OptionsIn.members(self) + sum([1 + len(each) for each in maps]) - added
 
 
@@ -205,8 +204,8 @@ def encode_attributes(
     """
     attributes: dict[str, Any] = {} if params.attributes is UNSET else params.attributes
     types: dict[str, AttributeType] = {}
-    if _CONTENT_TYPE in properties.attributes:
-        attributes = {_CONTENT_TYPE: properties.attributes[_CONTENT_TYPE], **attributes}
+    if CONTENT_TYPE in properties.attributes:
+        attributes = {CONTENT_TYPE: properties.attributes[CONTENT_TYPE], **attributes}
     if attributes:
         _check_attributes(attributes, field)
     if params.attribute_types is not UNSET:
@@ -293,11 +292,11 @@ def decode_message(stored: StoredMessage, *, raw: bool) -> dict[str, Any]:
 
 
 async def unquote_json(messages: list[dict[str, Any]]) -> None:
-    """Replace `body` with `body_json` in each message whose body is valid JSON."""
+    """Replace `body` with `body_json` in each message whose body is valid JSON, and has no other content type."""
     for message in messages:
         if time_slice.is_used_up():
             await time_slice.wait_for_next()
-        if "body" in message:
+        if "body" in message and is_json_type(message["attributes"].get(CONTENT_TYPE, JSON)):
             with suppress(msgspec.DecodeError, RecursionError):
                 data = message["body"].encode()
                 value = msgspec.json.decode(data, type=msgspec.Raw)

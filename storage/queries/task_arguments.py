@@ -20,8 +20,8 @@ arguments.
 """
 VALUE_CHARACTERS_MAX = 100
 ARGUMENTS_CHARACTERS_MAX = 300
-_WORKFLOW_ARGUMENTS = ('"$step"', '"$workflow"')
-"""Keyword arguments that only link a call to its workflow. They are hidden, because the task does not receive them."""
+_HIDDEN_ARGUMENTS = ('"$step"', '"$workflow"', '"$details"')
+"""Keyword arguments of the task framework itself. They are hidden, because the task does not receive them."""
 _CELERY_STRING = r"'(?:\\'|[^'])*'(?=[])},:])"
 """A string in Celery's `argsrepr`, which escapes quotes but not backslashes. Only the delimiter after a string tells
 whether a quote behind a backslash ends that string.
@@ -80,7 +80,7 @@ def _arguments(positional: str, keywords: str) -> Iterator[str]:
     yield from map(_format_value, _split_elements(positional))
     for item in _split_elements(keywords):
         if keyword := _KEYWORD.match(item):
-            if not item.startswith(_WORKFLOW_ARGUMENTS):
+            if not item.startswith(_HIDDEN_ARGUMENTS):
                 yield f"{_format_value(keyword[2])}={_format_value(item[keyword.end() :])}"
         else:
             yield _format_value(item)

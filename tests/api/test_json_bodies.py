@@ -70,6 +70,11 @@ async def test_deeply_nested_body_stays_a_string_so_that_its_batch_is_readable(
     assert member in message
 
 
+async def test_body_with_another_content_type_stays_a_string(node: Gateway) -> None:
+    await node.http.post(f"{QUEUE}/messages", json={"body": "[1]", "attributes": {"content-type": "text/plain"}})
+    assert msgspec.json.decode(await post(node, "receive", b'{"body_json": true}'))["messages"][0]["body"] == "[1]"
+
+
 async def test_json_body_is_a_string_in_msgpack_responses(node: Gateway) -> None:
     await post(node, "messages", b'{"body_json": [1]}')
     answer = await post(node, "receive", b'{"body_json": true}', Accept="application/msgpack")

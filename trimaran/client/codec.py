@@ -12,13 +12,10 @@ import msgspec
 from trimaran.client.options import Options, encode_options
 from trimaran.client.values.attributes import BUILT_INS
 from trimaran.client.values.changes import Change, declared_type, find_change, find_loss, is_identical
+from trimaran.common.media_types import CONTENT_TYPE, JSON, is_json_type
 
 T = TypeVar("T")
-CONTENT_TYPE = "content-type"
-"""The message attribute that holds the body's media type."""
-JSON = "application/json"
-TEXT = "text/plain"
-_JSON_TYPE = re.compile(r"\s*application/([^\s;]+\+)?json\s*(;|$)", re.IGNORECASE)
+_TEXT = "text/plain"
 _OBJECT_OR_ARRAY = re.compile(r"\s*[{\[]")
 _read_plain = msgspec.json.Decoder().decode
 _MASK = "*" * 10
@@ -65,7 +62,7 @@ class BodyCodec(Generic[T]):
         if isinstance(body, bytes):
             return message | {"body": body}
         if _OBJECT_OR_ARRAY.match(body) and not isinstance(body, Unlabelled):
-            message["attributes"] = {CONTENT_TYPE: TEXT, **message.get("attributes", {})}
+            message["attributes"] = {CONTENT_TYPE: _TEXT, **message.get("attributes", {})}
         return message | {"body": str.__str__(body)}
 
     def decode(self, body: str | bytes, attributes: Mapping[str, Any]) -> T:
@@ -89,11 +86,6 @@ class BodyCodec(Generic[T]):
                 raise ValueError(f"the body is {type(body).__name__}, not {body_type.__name__}")
             return body
         return from_json(body, body_type)
-
-
-def is_json_type(media_type: object) -> bool:
-    """Whether a media type is `application/json` or ends in `+json`. Case and parameters do not matter."""
-    return media_type == JSON or (isinstance(media_type, str) and _JSON_TYPE.match(media_type) is not None)
 
 
 def to_json(value: Any, value_type: Any = None) -> str:

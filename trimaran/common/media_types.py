@@ -1,0 +1,15 @@
+"""The attribute that labels a message's body, and the rule by which it says JSON."""
+
+from __future__ import annotations
+
+import re
+
+CONTENT_TYPE = "content-type"
+"""The message attribute that holds the body's media type."""
+JSON = "application/json"
+_JSON_TYPE = re.compile(r"\s*application/([^\s;]+\+)?json\s*(;|$)", re.IGNORECASE)
+
+
+def is_json_type(media_type: object) -> bool:
+    """Whether a media type is `application/json` or `application/…+json`. Case and parameters do not matter."""
+    return media_type == JSON or (isinstance(media_type, str) and _JSON_TYPE.match(media_type) is not None)
