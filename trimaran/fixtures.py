@@ -5,15 +5,24 @@ Every pytest run imports this module, so the client and the server are imported 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Sequence
 from os import PathLike
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:
     from trimaran.tasks import App
     from trimaran.testing import TestClient
+
+_IMPORTED_CLIENTS = pytest.StashKey[list[Any]]()
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Remember the clients that the tested modules have created while they were imported."""
+    nodes = sys.modules.get("trimaran.client.nodes")
+    session.stash[_IMPORTED_CLIENTS] = [] if nodes is None else nodes.INSTANCES.keyrefs()
 
 
 @pytest.fixture
@@ -47,11 +56,13 @@ def trimaran_client(
     trimaran_grants: Sequence[str] | None,
     trimaran_definitions: str | PathLike[str] | None,
     monkeypatch: pytest.MonkeyPatch,
+    request: pytest.FixtureRequest,
 ) -> Iterator[TestClient]:
     """Provide a client for an empty in-process cluster.
 
-    The fixture sets `TRIMARAN_URL`, so that any client that your code creates connects to the same cluster. If you
-    override the fixture `trimaran_grants`, then `TRIMARAN_KEY` is set to an access key that has the grants you return.
+    The fixture sets `TRIMARAN_URL`, so that any client that your code creates connects to the same cluster. Clients
+    that were created at import time use it too. If you override the fixture `trimaran_grants`, then `TRIMARAN_KEY` is
+    set to an access key that has the grants you return.
     """
     from trimaran.testing import InMemoryCluster
 
@@ -63,4 +74,7 @@ def trimaran_client(
         monkeypatch.setenv("TRIMARAN_URL", client.url)
         if client.application_key is not None:
             monkeypatch.setenv("TRIMARAN_KEY", client.application_key)
+        for reference in request.session.stash.get(_IMPORTED_CLIENTS, []):
+            if (nodes := reference()) is not None:
+                client._harness.redirection.add(nodes)
         yield client

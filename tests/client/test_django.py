@@ -104,7 +104,7 @@ assert [result.return_value for result in results] == [1, 2, "imported", "at nig
 """
 HARBOUR = os.environ | {
     "DJANGO_SETTINGS_MODULE": "harbour.settings",
-    "PYTHONPATH": str(Path(__file__).with_name("django_project")),
+    "PYTHONPATH": f"{Path(__file__).with_name('django_project')}:{Path(__file__).parents[2]}",
 }
 MORE = """
 

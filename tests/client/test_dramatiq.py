@@ -15,6 +15,7 @@ from dramatiq.common import current_millis
 from dramatiq.errors import QueueJoinTimeout
 from dramatiq.results import ResultFailure, ResultMissing, ResultTimeout
 
+from tests.client.odd_values import NOT_FINITE, PLAIN, has_only, values
 from tests.client.pages import open_shop
 from tests.waiting import eventually_blocking
 from trimaran import Queue, Unavailable
@@ -288,3 +289,18 @@ def test_dramatiq_step_whose_successor_cannot_be_sent_is_a_dead_letter(broker):
     with worker(broker):
         broker.join("default", timeout=TIMEOUT_MS)
     assert [(each["key"], each["state"]) for each in queue.peek()] == [(first.message_id, "dead")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("encoder", [dramatiq.JSONEncoder, dramatiq.PickleEncoder])
+def test_dramatiq_value_returns_as_it_was_sent_or_the_send_fails(broker, monkeypatch, encoder):
+    monkeypatch.setattr("dramatiq.message.global_encoder", encoder())
+    broker.get_results_backend().encoder = encoder()
+    echo = dramatiq.actor(lambda value: value, actor_name="echo")
+    with worker(broker):
+        for value in values():
+            if encoder is dramatiq.PickleEncoder or has_only(value, PLAIN + NOT_FINITE):
+                assert repr(echo.send(value).get_result(block=True, timeout=TIMEOUT_MS)) == repr(value)
+            else:
+                with pytest.raises(TypeError):
+                    echo.send(value)

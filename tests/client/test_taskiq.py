@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
 import pytest
@@ -13,6 +15,7 @@ from taskiq.api import run_receiver_task
 from taskiq.depends.progress_tracker import ProgressTracker
 from taskiq.serializers import PickleSerializer
 
+from tests.client.odd_values import NOT_FINITE, NOT_JSON, PLAIN, has_only, values
 from tests.client.pages import open_shop
 from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.adapters.payloads import ResultNotStored
@@ -226,3 +229,38 @@ async def test_taskiq_task_that_the_worker_lacks_is_kept_and_fails_its_caller(cl
             (await task.wait_result(POLL_S, timeout=10)).raise_for_error()
         assert (await sender.queue.wait_for(2, timeout=10))["state"] == "dead"
     await sender.shutdown()
+
+
+@pytest.mark.slow
+async def test_taskiq_result_arrives_as_it_was_returned_or_fails(client):
+    broker, returned = TrimaranBroker(client.url), values()
+
+    @broker.task
+    async def pick(number):
+        return returned[number]
+
+    async with worker(broker):
+        for value, task in [(value, await pick.kiq(number)) for number, value in enumerate(returned)]:
+            result = await task.wait_result(POLL_S, timeout=30)
+            if has_only(value, PLAIN + NOT_FINITE):
+                assert repr(result.raise_for_error().return_value) == repr(value)
+            else:
+                assert isinstance(result.error, ResultNotStored), value
+
+
+@dataclass
+class Voyage:
+    log: bytes
+    start: datetime
+
+
+async def test_taskiq_return_type_restores_a_result_unless_it_loses_its_time_zone(client):
+    broker, (text, _, in_utc, in_berlin) = TrimaranBroker(client.url), NOT_JSON
+
+    @broker.task
+    async def sail(is_local) -> Voyage:
+        return Voyage(text, in_berlin if is_local else in_utc)
+
+    async with worker(broker):
+        fixed, local = [await (await sail.kiq(each)).wait_result(POLL_S, timeout=10) for each in (False, True)]
+    assert (fixed.return_value, type(local.error)) == (Voyage(text, in_utc), ResultNotStored)

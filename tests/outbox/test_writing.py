@@ -1,6 +1,7 @@
 """The application's side of the outbox, with SQLAlchemy."""
 
 import asyncio
+from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -10,6 +11,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship, scoped_session, sessionmaker
 
+from tests.client.odd_values import PLAIN, has_only, values
 from tests.outbox.shop import bodies, only_postgres, only_sqlite, stored
 from trimaran.api.gateway.message_format import ATTRIBUTES_MAX
 from trimaran.outbox import AsyncOutboxJob, OutboxJob, Relay, rows
@@ -303,3 +305,20 @@ def test_outbox_refuses_a_database_that_no_relay_supports(shop, monkeypatch):
         with pytest.raises(ValueError, match="does not support mysql"):
             outbox.send("orders", "sloop")
     assert not shop.sql("SELECT id FROM trimaran_outbox")
+
+
+@only_sqlite
+async def test_outbox_value_arrives_as_it_was_sent_or_the_insert_fails(shop):
+    app, sent = App(), values()
+    echo = app.task(name="echo")(lambda value: value)
+    plain = [{"value": value} for value in sent if has_only(value, PLAIN)]
+    async with InMemoryCluster(app) as client:
+        orders = await client.queue("orders").create()
+        with shop.transaction() as outbox:
+            jobs = [outbox.enqueue(echo.bind(value)) for value in sent]
+            for value in sent:
+                with nullcontext() if has_only(value, PLAIN) else pytest.raises(TypeError):
+                    outbox.send("orders", {"value": value})
+        await Relay(shop.url, client.url).drain()
+        assert repr([each.body for each in await orders.receive_batch(len(sent))]) == repr(plain)
+        assert repr([await AsyncOutboxJob.of(echo, job.id).result(30) for job in jobs]) == repr(sent)

@@ -14,6 +14,8 @@ from taskiq import TaskiqResult
 from taskiq.compat import parse_obj_as
 from taskiq.depends.progress_tracker import TaskProgress
 
+from trimaran.client.values.changes import has_zone_rules
+
 _ANY: TypeAdapter[Any] = TypeAdapter(Any)
 
 
@@ -57,8 +59,8 @@ def _is_same(sent: Any, arrived: Any) -> bool:
         return len(sent) == len(arrived) and all(map(_is_same, sent, arrived))
     if isinstance(sent, float) and math.isnan(sent):
         return isinstance(arrived, float) and math.isnan(arrived)
-    if isinstance(sent, datetime | time) and sent.tzinfo is not None and sent.tzinfo.utcoffset(None) is None:
-        return False  # JSON keeps the offset, but not the zone's rules.
+    if isinstance(sent, datetime | time) and has_zone_rules(sent):
+        return False
     return bool(sent == arrived)
 
 

@@ -10,6 +10,7 @@ import random
 import re
 import time
 import weakref
+from collections.abc import Callable
 from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict, Unpack
@@ -54,6 +55,10 @@ If a receive request has no `wait_ms`, the queue's setting applies, so the respo
 LOG_OUTAGE_AFTER_S = 1.0
 """Longer outages are logged, so that a program that is retrying does not appear to hang."""
 ENCODING_ERRORS = (TypeError, UnicodeEncodeError, OverflowError, RecursionError)
+INSTANCES: weakref.WeakKeyDictionary[Nodes, None] = weakref.WeakKeyDictionary()
+"""All clients of this process, so that a test cluster can redirect them."""
+OBSERVERS: list[Callable[[Nodes], None]] = []
+"""Called with each new client, for the same purpose."""
 log = logging.getLogger("trimaran")
 
 
@@ -62,6 +67,14 @@ class Response(NamedTuple):
 
     document: Any
     is_repeat: bool
+
+
+class Target(NamedTuple):
+    """The cluster to which a client sends, and its credentials there."""
+
+    urls: list[str]
+    authorization: str | None
+    temporary_keys: TemporaryKeys | None
 
 
 class RequestOptions(TypedDict, total=False):
@@ -112,6 +125,25 @@ class Nodes:
         self._uses_stream = uses_stream
         self._connections: Connections | None = None
         self._has_logged_outage = False
+        self.was_given_urls = bool(urls)
+        INSTANCES[self] = None
+        for observer in list(OBSERVERS):
+            observer(self)
+
+    @property
+    def target(self) -> Target:
+        """The cluster of the next request. Only a test cluster changes it."""
+        return Target(list(self.urls), self.settings.headers.get("Authorization"), self.temporary_keys)
+
+    @target.setter
+    def target(self, target: Target) -> None:
+        self.urls[:] = target.urls
+        self.temporary_keys = target.temporary_keys
+        pooled = [] if self._connections is None else [self._connections.http.session.headers]
+        for headers in (self.settings.headers, *pooled):
+            headers.pop("Authorization", None)
+            if target.authorization is not None:
+                headers["Authorization"] = target.authorization
 
     async def close(self) -> None:
         """Close the connections."""

@@ -93,7 +93,8 @@ def _of_task(jobs: list[EnqueuedJob], task: Task[Any, Any, Any] | str | None) ->
 class InMemoryCluster:
     """A context manager that runs an empty cluster in this process, and returns a client for it.
 
-    `with` returns a `TestClient`, and `async with` an `AsyncTestClient`.
+    `with` returns a `TestClient`, and `async with` an `AsyncTestClient`. Within the block, every client that was
+    given no URLs uses this cluster too, even if it was created earlier.
 
     Args:
         app: An application to connect to the cluster for the duration of the block.
@@ -135,7 +136,7 @@ class InMemoryCluster:
         finally:
             if self._app is not None:
                 await self._app.close()
-            self._harness.restore_app()
+            self._harness.restore_clients()
             await self._async.close()
             await self._harness.node.stop()
 
@@ -156,7 +157,7 @@ class InMemoryCluster:
         finally:
             if self._app is not None:
                 self._app.client.close()
-            self._harness.restore_app()
+            self._harness.restore_clients()
             self._blocking.close()
             in_background(self._harness.node.stop())
 

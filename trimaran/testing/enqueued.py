@@ -13,7 +13,7 @@ from trimaran.client.client import AsyncClient
 from trimaran.client.errors import APIError
 from trimaran.tasks.app import App
 from trimaran.tasks.middleware import Call
-from trimaran.tasks.signature import NoResult, UnknownCall, read_body
+from trimaran.tasks.signature import DETAILS_MARK, NoResult, UnknownCall, read_body
 from trimaran.tasks.workflows import plan, results
 from trimaran.tasks.workflows.fallback.messages import ARGUMENT, CONTROL_TASK
 from trimaran.tasks.workflows.inputs import give_inputs
@@ -89,7 +89,7 @@ class JobLog:
             arguments = {
                 name: msgspec.json.decode(text)
                 for name, text in (body.arguments or {}).items()
-                if name not in (ARGUMENT, plan.ARGUMENT)
+                if name not in (ARGUMENT, plan.ARGUMENT, DETAILS_MARK)
             }
         key = body.key or message.get("key", "")
         options = key, message.get("group", ""), message.get("priority", 0), message["attributes"]

@@ -17,6 +17,7 @@ from trimaran.testing.clocks import keep_loop_running
 from trimaran.testing.enqueued import JobLog
 from trimaran.testing.node import Node
 from trimaran.testing.production import Keys, Production
+from trimaran.testing.redirection import Redirection
 
 POLL_S = 0.005
 
@@ -82,6 +83,7 @@ class Harness:
             self.keys = await self._production.set_up(url, self.keys.admin)
             if self._app is not None:
                 await self._start_app(self._app, url)
+            self.redirection = Redirection(url, self.keys.application)
         except BaseException:
             await self.node.stop()
             raise
@@ -104,7 +106,7 @@ class Harness:
                     for name in queues:
                         await client.queue(name, str).receive_batch(wait=0)
         except BaseException:
-            self.restore_app()
+            self._restore_app()
             raise
         if self._keeps_worker:
             self._running = _RunningWorker(app, in_thread=self._in_thread)
@@ -115,7 +117,12 @@ class Harness:
         if running is not None:
             await running.stop()
 
-    def restore_app(self) -> None:
+    def restore_clients(self) -> None:
+        """Point the application and the redirected clients at their previous cluster."""
+        self.redirection.end()
+        self._restore_app()
+
+    def _restore_app(self) -> None:
         """Point the application at its previous cluster."""
         if self._app is not None:
             self._app.middleware[:] = [each for each in self._app.middleware if each != self.log.middleware]

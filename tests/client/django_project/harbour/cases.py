@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from unittest import mock
 
+import pytest
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.contrib.contenttypes.models import ContentType
@@ -14,6 +15,7 @@ from django.test import TestCase, override_settings
 from django.utils import timezone
 
 from harbour import tasks
+from tests.client.odd_values import NOT_FINITE, NOT_JSON, PLAIN, has_only, values
 from trimaran.adapters import django_api as api
 from trimaran.adapters.django_priorities import DEFAULT_SCALE, Priorities
 from trimaran.django import task_options
@@ -64,6 +66,18 @@ class ResultTests(Case):
         result = tasks.echo.enqueue([{1: (b"text", None)}, 2**70, 1.0, "Jörg"])
         assert backend.get_result(result.id).args == [[{"1": ["text", None]}, 2**70, 1.0, "Jörg"]]
         assert self.complete(result).return_value == [{"1": ["text", None]}, 2**70, 1.0, "Jörg"]
+
+    def test_value_returns_as_it_was_sent_or_the_enqueue_fails(self):
+        """Django itself turns bytes into text, so they are left out."""
+        for value in values(40, [*PLAIN, *NOT_FINITE, *NOT_JSON[2:]]):
+            if has_only(value, PLAIN):
+                tasks.echo.enqueue(value, expected=repr(value))
+            else:
+                with pytest.raises(TypeError):
+                    tasks.echo.enqueue(value)
+        self.tasks.run_until_idle()
+        results = self.tasks.enqueued(tasks.echo)
+        assert [repr(each.return_value) for each in results] == [each.kwargs["expected"] for each in results] != []
 
     def test_large_arguments_succeed(self):
         result = self.complete(tasks.echo.enqueue(1, html="x" * 70_000))
