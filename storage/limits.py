@@ -145,19 +145,10 @@ FILTER_NUMBER_CHARACTERS_MAX = 64
 FILTER_STARS_MAX = 32
 """Maximum `*` wildcards in one filter. For each, a match may have to scan the whole of a long value."""
 
-FILTER_BODY_BYTES_MAX = 256 * 1024
-"""The largest body that filters parse, as in SNS. A larger one would block the leader, so it never matches."""
-
-FILTER_BODY_NESTING_MAX = 64
-"""Maximum nesting depth of a body that filters parse: well within the limits of every JSON parser."""
-
 FILTER_BODY_DIGITS_MAX = 640
 """Maximum consecutive digits of a number in a body that filters parse. Python accepts this many in every
 configuration.
 """
-
-FILTER_BODY_BRACKETS_MAX = 64 * 1024
-"""Maximum brackets of objects and arrays in a body that filters parse. Parsing and counting more would be slow."""
 
 FILTER_STEPS_MAX = 20_000
 """Maximum steps for matching one filter against one message, which blocks the leader for a few milliseconds. Each array
@@ -192,11 +183,6 @@ INDEXING_BYTES_MAX = 1024 * 1024
 
 INDEXING_PASSES_MAX = 16
 """The number of passes over a slow chunk after which progress enters the Raft log, for a new leader to resume."""
-
-INDEXING_BODY_BYTES_MAX = 64 * 1024
-"""The largest body that consumer filters parse, because the leader does so between other work. A larger body matches no
-body filter.
-"""
 
 RECEIVABLE_CHUNKS_MAX = 8
 """Maximum chunks that are inspected to decide how many waiting consumers with a filter to wake."""

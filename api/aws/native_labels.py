@@ -37,8 +37,8 @@ def checked_labels(labels: Mapping[str, str], *, fifo: bool, is_check: bool) -> 
 
     There is a warning for each label that SNS would refuse, ignore or spell differently.
 
-    Raises `Problem` if the labels are too large. If `is_check` is true, `Problem` is also raised if a known SNS
-    attribute has an invalid value.
+    Raises `Problem` if the labels are too large, or include a data protection policy. If `is_check` is true, `Problem`
+    is also raised if a known SNS attribute has an invalid value.
     """
     checked = dict(labels)
     problems: dict[str, Problem] = {}
@@ -53,6 +53,8 @@ def checked_labels(labels: Mapping[str, str], *, fifo: bool, is_check: bool) -> 
             problems[name] = invalid(field, str(error), "See docs/use/sns.md for the attributes.")
         if checked[name] != text:
             problems[name] = invalid(field, "SNS stores this in another spelling", f'Write "{checked[name]}".')
+        if name == DATA_PROTECTION and name in problems:
+            raise problems[name]
         if is_check and name in problems and name in SETTABLE and not (name == POLICY and json_object(text)):
             raise problems[name]
     if checked.get("FifoTopic", "") not in ("", str(fifo).lower()):

@@ -81,7 +81,7 @@ def filter_timeout(message_id: int) -> FilterTimeoutOut | UnsetType:
     if not message_id:
         return UNSET
     detail = (
-        f"Matching takes more than {FILTER_STEPS_MAX} steps, so the message counts as not matching. "
+        f"The body is too complex, or matching takes more than {FILTER_STEPS_MAX} steps, so the message stays. "
         "Simplify the filter, or receive the message without one (docs/use/filters.md)."
     )
     return FilterTimeoutOut(message_id, detail)

@@ -21,10 +21,9 @@ from trimaran.storage.filters.subscriptions import (
     compile_subscriptions,
     find_topic,
 )
-from trimaran.storage.limits import PUBLISH_STEPS_MAX
 from trimaran.storage.operations.entry import block_of, encode_item
 from trimaran.storage.operations.publish import Publish
-from trimaran.storage.operations.refusals import MALFORMED, MATCHING_TOO_LONG, Refused
+from trimaran.storage.operations.refusals import MALFORMED, Refused
 
 TABLES_BYTES_MAX = 64 * 1024 * 1024
 """Size limit of the cache of compiled subscriptions, across all topics. A single topic may exceed it."""
@@ -55,8 +54,8 @@ class Router:
         try:
             found = yield from self._matching.with_timeout(self._match(publish, sent), request.arrived_s)
             routed, block = _drop_unused_form(found, sent)
-        except MatchingTooLongError:
-            self.routed.append((request, Refused(MATCHING_TOO_LONG, PUBLISH_STEPS_MAX)))
+        except MatchingTooLongError as error:
+            self.routed.append((request, error.refusal))
             return
         except BadChecksumError:
             self.routed.append((request, Refused(MALFORMED)))
@@ -69,8 +68,8 @@ class Router:
         """Return the publish with its targets filled in: which subscriptions get which of its messages."""
         try:
             found = yield from self._match(publish, block)
-        except MatchingTooLongError:
-            return Refused(MATCHING_TOO_LONG, PUBLISH_STEPS_MAX)
+        except MatchingTooLongError as error:
+            return error.refusal
         except BadChecksumError:
             return Refused(MALFORMED)
         return found

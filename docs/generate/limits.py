@@ -106,8 +106,6 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
         "Nesting depth": limits.FILTER_NESTING_MAX,
         "Characters in a key, value or pattern": limits.FILTER_TEXT_CHARACTERS_MAX,
         "Wildcards": limits.FILTER_STARS_MAX,
-        "Message body that a subscription filter can match": size(limits.FILTER_BODY_BYTES_MAX),
-        "Message body that a consumer filter can match": size(limits.INDEXING_BODY_BYTES_MAX),
     },
     "Schedules": {
         "Interval": f"{duration(limits.SCHEDULE_EVERY_MS_MIN)} to {duration(limits.SCHEDULE_EVERY_MS_MAX)}",

@@ -4,32 +4,36 @@ Both are maps from names to values: strings, numbers, `True`, `False`, `None`, l
 maps. Numbers are exact: an integer, or a `Decimal` with the digits as written. A 64-bit float attribute is treated as
 the shortest decimal that round-trips, so 0.1 is exactly 0.1.
 
-Every replica must get the same fields from the same bytes, so nothing here depends on settings, the locale or the stack
-depth. Input that a parser might accept on one machine and reject on another is rejected before parsing.
+The parser also accepts what common encoders write although it is not valid JSON, such as `NaN` and half of a surrogate
+pair. Only the leader evaluates filters, so replicas need not agree on how deep a body may be.
 """
 
 from __future__ import annotations
 
+import json
 import math
 import re
 from collections.abc import Mapping
-from decimal import Decimal
+from decimal import Decimal, InvalidOperation
 from itertools import accumulate
+from types import MappingProxyType
 from typing import Any
 
 import msgspec
 
-from trimaran.storage.limits import (
-    FILTER_BODY_BRACKETS_MAX,
-    FILTER_BODY_BYTES_MAX,
-    FILTER_BODY_DIGITS_MAX,
-    FILTER_BODY_NESTING_MAX,
-)
+from trimaran.storage.limits import FILTER_BODY_DIGITS_MAX
 from trimaran.storage.properties import AttributeType
 
 Fields = Mapping[str, Any]
 """The field names and values of one message."""
+TOO_COMPLEX: Fields = MappingProxyType({})
+"""Stands for the fields of a body that is too costly to parse. No filter can tell whether it matches."""
 
+BRACKETS_MAX = 256 * 1024
+"""Maximum brackets of objects and arrays in a body. Parsing more would stall the leader."""
+
+_OBJECT_START = re.compile(rb"(\xef\xbb\xbf)?[ \t\r\n]*\{")
+_CONSTANTS = {"NaN": math.nan, "Infinity": Decimal("Infinity"), "-Infinity": Decimal("-Infinity")}
 _NUMBER = re.compile(r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]{1,4})?", re.ASCII)
 _NUMBER_CHARACTERS_MAX = FILTER_BODY_DIGITS_MAX
 _BRACKETS = b"{[}]"
@@ -46,14 +50,8 @@ class _Properties(msgspec.Struct):
     t: dict[str, AttributeType] = {}
 
 
-def _decimal(text: str) -> Decimal:
-    if ("e" in text or "E" in text) and len(text.lower().partition("e")[2].lstrip("+-")) > 4:
-        raise ValueError("an exponent can have at most four digits")
-    return Decimal(text)
-
-
 _decode_properties = msgspec.msgpack.Decoder(_Properties).decode
-_decode_json = msgspec.json.Decoder(float_hook=_decimal).decode
+_decode_json = json.JSONDecoder(parse_float=Decimal, parse_constant=_CONSTANTS.get, strict=False).decode
 
 
 def attribute_fields(properties: bytes | memoryview) -> Fields:
@@ -87,33 +85,34 @@ def _elements(text: str) -> list[Any]:
     found = _json(text.encode("utf-8", "replace"))
     if type(found) is list:
         return found
-    return [] if found is None or type(found) is dict else [found]
+    return [] if found is None or isinstance(found, Mapping) else [found]
 
 
 def body_fields(body: bytes | memoryview) -> Fields | None:
-    """Parse a body. Returns None unless it is a JSON object within the `storage.limits.FILTER_BODY_…` limits."""
-    found = _json(bytes(body)) if len(body) <= FILTER_BODY_BYTES_MAX else None
-    return found if type(found) is dict else None
+    """Parse a body. Returns None if it is not a JSON object, and `TOO_COMPLEX` if it exceeds the parser's limits."""
+    found: Fields | None = _json(bytes(body)) if _OBJECT_START.match(body) else None
+    return found
 
 
 def _json(data: bytes) -> Any:
-    """Parse JSON, or return None if it is invalid or exceeds the limits."""
-    if not _is_within_limits(data):
-        return None
+    """Parse JSON. Returns None if it is invalid, and `TOO_COMPLEX` if it exceeds the limits."""
+    # Only what stands outside the strings counts. They are slow to remove, and most bodies pass with them.
+    if not (_is_within_limits(data) or _is_within_limits(without_strings(data))):
+        return TOO_COMPLEX
     try:
-        return _decode_json(data)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+        return _decode_json(data.decode(errors="replace").removeprefix("\ufeff"))
+    except (RecursionError, InvalidOperation):  # too deep, or an exponent is too large
+        return TOO_COMPLEX
+    except json.JSONDecodeError:
         return None
 
 
 def _is_within_limits(data: bytes) -> bool:
-    """Whether the nesting depth and the length of numbers are within what every JSON parser supports."""
-    if len(data) <= FILTER_BODY_DIGITS_MAX and data.count(b"{") + data.count(b"[") <= FILTER_BODY_NESTING_MAX:
+    """Whether the number of brackets and the length of numbers allow quick parsing and matching."""
+    if len(data) <= FILTER_BODY_DIGITS_MAX:
         return True
-    stripped = without_strings(data)
-    if sum(map(stripped.count, (b"{", b"[", b"]", b"}"))) > FILTER_BODY_BRACKETS_MAX:
-        return False
-    return nesting(stripped) <= FILTER_BODY_NESTING_MAX and _TOO_MANY_DIGITS not in stripped.translate(_DIGITS_AS_ZERO)
+    brackets = len(data.translate(None, _NOT_BRACKETS))
+    return brackets <= BRACKETS_MAX and _TOO_MANY_DIGITS not in data.translate(_DIGITS_AS_ZERO)
 
 
 def without_strings(data: bytes) -> bytes:

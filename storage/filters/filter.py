@@ -11,7 +11,7 @@ describes the language, and its examples run as tests.
 The compiler nests the filter's keys, and `PathCheck` finds the body's spellings.
 
 A filter is compiled once (`storage.filters.compiler`). Matching is a pure function of the filter's text and the
-message's bytes, with bounded cost, so that every replica gets the same result. It uses no clock, no locale and no
+message's bytes, with bounded cost, so that no message stalls the leader. It uses no clock, no locale and no
 user-supplied regular expressions.
 """
 
@@ -26,7 +26,7 @@ from trimaran.storage.filters.conditions import (
     Conditions,
     Members,
 )
-from trimaran.storage.filters.fields import Fields, attribute_fields, body_fields
+from trimaran.storage.filters.fields import TOO_COMPLEX, Fields, attribute_fields, body_fields
 from trimaran.storage.limits import (
     FILTER_STEPS_MAX,
     FILTER_TEXT_CHARACTERS_MAX,
@@ -44,6 +44,8 @@ _MERGE_STEPS = 10
 """Fixed cost of combining an object with the dotted keys beside it."""
 _SHOWN_CHARACTERS_MAX = 200
 """Maximum length of a condition or value quoted in an explanation."""
+_SHOWN_DEPTH_MAX = 3
+"""Maximum depth to which an explanation quotes nested arrays."""
 _MISSING = object()
 
 
@@ -61,7 +63,8 @@ class Mismatch(NamedTuple):
 class MatchResult(NamedTuple):
     """Whether a filter matches a message, and the number of steps that the evaluation took.
 
-    `timed_out` means that the evaluation exceeded the step limit. The message then counts as not matching.
+    `timed_out` means that the result is unknown, because the body is too complex or the step limit was reached.
+    `matched` is then false, and the caller must refuse or report the message.
     """
 
     matched: bool
@@ -77,7 +80,7 @@ class Filter:
         self._check = check
 
     def fields(self, part: StoredMessage) -> Fields | None:
-        """Extract the fields that this filter examines, or None if the body cannot be parsed.
+        """Extract the fields that this filter examines, or None if the body is not a JSON object.
 
         The result can be reused for every filter with the same `on`.
         """
@@ -89,8 +92,8 @@ class Filter:
 
     def evaluate(self, fields: Fields | None) -> MatchResult:
         """Evaluate the filter on a message's fields, and report the cost."""
-        if fields is None:
-            return MatchResult(False, 1)
+        if fields is None or fields is TOO_COMPLEX:
+            return MatchResult(False, 1, timed_out=fields is TOO_COMPLEX)
         counter = _StepCounter()
         try:
             return MatchResult(self._check.matches(fields, counter), self._check.cost + FILTER_STEPS_MAX - counter.left)
@@ -104,7 +107,9 @@ class Filter:
     def explain_with_cost(self, fields: Fields | None) -> tuple[Mismatch | None, int]:
         """Like `explain`, but also return the steps that it took."""
         if fields is None:
-            return Mismatch("", "a body that is one JSON object of moderate size and depth", "something else"), 1
+            return Mismatch("", "a body that is one JSON object", "something else"), 1
+        if fields is TOO_COMPLEX:
+            return Mismatch("", "a body within the limits on brackets, depth and digits", "more"), 1
         matched, steps, timed_out = self.evaluate(fields)
         if timed_out:
             wanted = f"at most {FILTER_STEPS_MAX} steps to search its arrays and long strings"
@@ -335,16 +340,17 @@ class AnyOf:
         return Mismatch(self._position, f"one of {len(mismatches)} alternatives", f"none; {mismatches[0]}")
 
 
-def summarize(value: Any) -> str:
+def summarize(value: Any, depth: int = 0) -> str:
     """Format a condition or value as JSON, truncated to a readable length."""
     if isinstance(value, list) and not isinstance(value, Members):
-        text = f"[{', '.join(map(summarize, value[:10]))}{', …' if len(value) > 10 else ''}]"
+        shown = [summarize(item, depth + 1) for item in value[:10]] if depth < _SHOWN_DEPTH_MAX else []
+        text = f"[{', '.join([*shown, '…'] if len(value) > len(shown) else shown)}]"
     elif isinstance(value, Members):
         text = f"{{{', '.join(f'{json.dumps(key)}: {summarize(item)}' for key, item in value)}}}"
     elif type(value) is dict:
         text = "an object"
     elif type(value) is str:
-        text = json.dumps(value[:_SHOWN_CHARACTERS_MAX], ensure_ascii=False)
+        text = json.dumps(value[:_SHOWN_CHARACTERS_MAX], ensure_ascii=False).encode(errors="replace").decode()
     elif value is None or type(value) is bool:
         text = json.dumps(value)
     else:

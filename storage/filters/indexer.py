@@ -16,10 +16,9 @@ from trimaran.storage.block import StoredMessage
 from trimaran.storage.filters.budget import READ_BYTES, Budget
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
-from trimaran.storage.filters.filter import Filter, MatchResult
+from trimaran.storage.filters.filter import Filter
 from trimaran.storage.filters.subscriptions import MessageView
 from trimaran.storage.limits import (
-    INDEXING_BODY_BYTES_MAX,
     INDEXING_BYTES_MAX,
     INDEXING_MESSAGES_MAX,
     INDEXING_PASSES_MAX,
@@ -234,7 +233,7 @@ class Indexer:
                 filter_ = self._filter(queue, number, pass_budget)
                 if filter_ is None:
                     continue
-                verdict = _evaluate(filter_, part, view)
+                verdict = filter_.evaluate(view.fields(filter_))
                 pass_budget.spend(verdict.steps)
                 if verdict.matched:
                     progress.matches[number] = progress.matches.get(number, 0) | 1 << at
@@ -257,12 +256,6 @@ class Indexer:
             except FilterError:
                 self._filters[number] = None
         return self._filters[number]
-
-
-def _evaluate(filter_: Filter, part: StoredMessage, view: MessageView) -> MatchResult:
-    if filter_.on == "body" and part.body_bytes > INDEXING_BODY_BYTES_MAX:
-        return MatchResult(False, 1)
-    return filter_.evaluate(view.fields(filter_))
 
 
 def _live_messages(state: State, chunk: Chunk, position: int) -> Iterator[tuple[int, StoredMessage]]:

@@ -20,6 +20,7 @@ from trimaran.storage.filters.filter import Filter, FilterScope
 from trimaran.storage.filters.patterns import PatternError, PatternIndex
 from trimaran.storage.limits import PUBLISH_STEPS_MAX, VERDICT_CHARACTERS_MAX
 from trimaran.storage.operations.publish import Publish, Target
+from trimaran.storage.operations.refusals import MATCHING_TOO_LONG, Refused
 from trimaran.storage.operations.topics import Verdict
 from trimaran.storage.records import Subscription, Topic
 from trimaran.storage.rules.publish import target_of
@@ -34,7 +35,12 @@ _PATTERN_STEPS = 20
 
 
 class MatchingTooLongError(Exception):
-    """Matching was aborted after `PUBLISH_STEPS_MAX` steps."""
+    """Matching was aborted: the whole publish took too long, or `subscription` cannot evaluate one message."""
+
+    def __init__(self, subscription: str = "", position: int = 0) -> None:
+        super().__init__()
+        limit = 0 if subscription else PUBLISH_STEPS_MAX
+        self.refusal = Refused(MATCHING_TOO_LONG, limit, position, detail=subscription)
 
 
 class MessageView:
@@ -112,6 +118,9 @@ class SubscriptionTable:
                 else:
                     steps += message.steps_to_parse(filter_)
                     verdict = filter_.evaluate(message.fields(filter_))
+                    if verdict.timed_out:
+                        budget.spend(steps + verdict.steps)
+                        raise MatchingTooLongError(name, position)
                     steps += verdict.steps
                     is_match = verdict.matched
                 if is_match:

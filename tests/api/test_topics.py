@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 from unittest.mock import patch
 
@@ -222,3 +223,15 @@ async def test_fifo_topic_returns_the_original_for_a_duplicate(node: Gateway, sc
     assert repeat == first | {"duplicate": True, "queues": [first["queues"][0] | {"duplicate": True}]}
     assert await bodies(node, "audit") == (["g"] if scope == "topic" else ["g", "h"])
     assert (await ask(node, "PUT", "/v1/topics/other", {"dedup_scope": scope})).status == 400
+
+
+async def test_publish_routes_the_largest_body_and_refuses_one_that_a_filter_cannot_evaluate(node: Gateway) -> None:
+    await prepare(node)
+    await subscribe(node, "s1", queue="red", filter=RED, filter_on="body")
+    large = await publish(node, {"body_json": {"colour": "red", "scan": "x" * 1_000_000}})
+    assert [each["queue"] for each in large["messages"][0]["queues"]] == ["red", "all"]
+    for costly in ({"colour": ["blue"] * 30_000 + ["red"]}, {"colour": "red", "n": 10**700}):
+        refused = await publish(node, {"body": "fine"}, {"body": json.dumps(costly)})
+        assert (refused.status, refused["field"]) == (413, "$.messages[1]")
+        assert "s1" in refused["detail"]
+    assert len(await bodies(node, "all")) == 1

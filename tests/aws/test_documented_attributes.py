@@ -222,7 +222,6 @@ async def test_subscription_attributes_of_the_model_read_back_or_are_listed_as_g
         ("sqs ListMessageMoveTasks MaxResults", "upper limit is N", move_tasks.LIST_MAX),
         ("sns CreateTopic Name", "between 1 and N", checks.NAME_MAX),
         ("sns CreateTopic Attributes", "N or fewer subscriptions", topic_attributes.LARGE_MESSAGE_SUBSCRIPTIONS_MAX),
-        ("sns CreateTopic DataProtectionPolicy", "length of N", topic_attributes.DATA_PROTECTION_MAX),
         ("sns Publish Subject", "UTF-8 text .* N characters", checks.SUBJECT_MAX),
         ("sns Publish Message", r"in size \(N bytes", topic_attributes.MESSAGE_BYTES_DEFAULT),
     ],

@@ -99,7 +99,7 @@ def valid_requests(handle: str, subscription: str, task: str) -> dict[str, dict[
             | {"Protocol": "sqs", "Endpoint": f"{QUEUE}dead", "Attributes": FILTER, "ReturnSubscriptionArn": True},
             "AddPermission": topic | {"Label": "a", "AWSAccountId": ["123456789012"], "ActionName": ["Publish"]},
             "RemovePermission": topic | {"Label": "a"},
-            "PutDataProtectionPolicy": {"ResourceArn": TOPIC, "DataProtectionPolicy": "{}"},
+            "PutDataProtectionPolicy": {"ResourceArn": TOPIC, "DataProtectionPolicy": ""},
             "GetDataProtectionPolicy": {"ResourceArn": TOPIC},
             "TagResource": {"ResourceArn": TOPIC, "Tags": tags},
             "UntagResource": {"ResourceArn": TOPIC, "TagKeys": ["k"]},

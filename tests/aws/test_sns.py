@@ -566,7 +566,7 @@ async def test_unavailable_cluster_returns_a_retryable_error(aws: Aws) -> None:
         "Label": "a",
         "AWSAccountId": ["123456789012"],
         "ActionName": ["Publish"],
-        "DataProtectionPolicy": "{}",
+        "DataProtectionPolicy": "",
     }
     for action in SNS.shapes.keys() - {"ConfirmSubscription"}:
         wanted = models.service("sns").operation_model(action).input_shape.members

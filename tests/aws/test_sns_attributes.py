@@ -10,6 +10,7 @@ import pytest
 
 from tests.aws.callers import ARN, NEWS, Aws, refused
 from trimaran.api.aws.sns import topic_attributes
+from trimaran.storage.operations.topics import PutTopic
 
 DEFAULT_STATEMENT = {
     "Sid": "__default_statement_ID",
@@ -113,11 +114,15 @@ async def test_permissions_are_added_to_and_removed_from_the_policy(aws: Aws):
         assert await statements(aws) == [DEFAULT_STATEMENT, two]
 
 
-async def test_data_protection_policy_reads_back_and_is_not_an_attribute(aws: Aws):
-    arn = (await aws.sns("CreateTopic", Name="a", DataProtectionPolicy='{"Name": "a"}'))["TopicArn"]
-    assert await aws.sns("GetDataProtectionPolicy", ResourceArn=arn) == {"DataProtectionPolicy": '{"Name": "a"}'}
+async def test_data_protection_policy_is_refused_and_a_stored_one_can_be_removed(aws: Aws):
+    policy = '{"Name": "a"}'
+    assert (await refused(aws.sns, "CreateTopic", Name="a", DataProtectionPolicy=policy))[0] == 400
+    arn = (await aws.sns("CreateTopic", Name="a"))["TopicArn"]
+    assert (await refused(aws.sns, "PutDataProtectionPolicy", ResourceArn=arn, DataProtectionPolicy=policy))[0] == 400
+    assert await aws.sns("GetDataProtectionPolicy", ResourceArn=arn) == {}
+    await aws.sns.gateway.client.submit(PutTopic("a", labels={"DataProtectionPolicy": policy}), timeout_ms=1)
+    assert await aws.sns("GetDataProtectionPolicy", ResourceArn=arn) == {"DataProtectionPolicy": policy}
     assert "DataProtectionPolicy" not in await attributes(aws, arn)
-    assert "JSON" in (await refused(aws.sns, "PutDataProtectionPolicy", ResourceArn=arn, DataProtectionPolicy="x"))[2]
     await aws.sns("PutDataProtectionPolicy", ResourceArn=arn, DataProtectionPolicy="")
     assert await aws.sns("GetDataProtectionPolicy", ResourceArn=arn) == {}
 

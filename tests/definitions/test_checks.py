@@ -54,7 +54,7 @@ async def test_delivery_policy_from_a_file_reaches_http_subscriptions(operator):
         ("queues/a", {"sqs": {"SqsManagedSseEnabled": "true", "KmsMasterKeyId": "k"}}, "one type"),
         ("queues/a", {"fifo": True, "sqs": {"FifoThroughputLimit": "perMessageGroupId"}}, "DeduplicationScope"),
         ("topics/t", {"labels": {"DeliveryPolicy": "["}}, "failed to parse"),
-        ("topics/t", {"labels": {"DataProtectionPolicy": "["}}, "JSON object"),
+        ("topics/t", {"labels": {"DataProtectionPolicy": "{}"}}, "not supported"),
         ("topics/t", {"labels": {"FifoTopic": "true"}}, "Set fifo instead"),
         ("topics/t", {"labels": {"tag:a": "=" * (32 * 1024 - 4)}}, "32768 bytes in total"),
     ],
@@ -63,7 +63,7 @@ async def test_strict_check_refuses_the_attributes_that_a_put_warns_about(operat
     checked = await operator.node.http.post(f"/v1/{path}/check?strict=true", json=body)
     put = await operator.node.http.put(f"/v1/{path}", json=body)
     assert checked.status >= 400
-    assert put.status == (checked.status if "bytes" in error else 201)
+    assert put.status == (checked.status if "bytes" in error or "not supported" in error else 201)
     assert error in await checked.text()
     assert error in await put.text()
 

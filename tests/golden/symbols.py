@@ -69,8 +69,11 @@ RENAMED = {
 }
 """Limits, key constants and key functions that were renamed: the name in the golden files, and the name today."""
 
-REMOVED = {"chunk_timer_key"}
-"""Key functions that were removed because another function builds the same keys."""
+REMOVED = {
+    "chunk_timer_key",
+    *("FILTER_BODY_BYTES_MAX", "FILTER_BODY_NESTING_MAX", "FILTER_BODY_BRACKETS_MAX", "INDEXING_BODY_BYTES_MAX"),
+}
+"""A key function whose keys another function builds, and limits that only the leader read, before it wrote an entry."""
 
 UNSENT = {
     *(f"outcome no longer takes tag {tag}" for tag in (111, 130, 150, 223)),

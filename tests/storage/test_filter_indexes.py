@@ -276,16 +276,16 @@ def test_filtered_receive_respects_queue_limits() -> None:
     assert receivable(shard.store, "q", shard.now_ms, shard.asked()).messages == 0
 
 
-def test_body_filter_does_not_match_oversized_bodies() -> None:
+def test_body_filter_matches_the_largest_body() -> None:
     shard = Shard()
     receive = msgspec.structs.replace(shard.asked(wanted='{"k": [1]}'), filter_on="body")
     shard.do(receive)
-    padding = b" " * limits.INDEXING_BODY_BYTES_MAX
+    padding = b" " * (QueueSettings().body_bytes_max - 7)
     shard.do(Send("q", 2), [(b'{"k":1}' + padding, b""), (b'{"k":1}', b"")])
     shard.index_messages()
     outcome = shard.do(msgspec.structs.replace(receive, token=99))
     assert isinstance(outcome, Received)
-    assert [each.message_id for each in outcome.deliveries] == [2]
+    assert [each.message_id for each in outcome.deliveries] == [1]
 
 
 def test_unparsable_filter_matches_nothing() -> None:

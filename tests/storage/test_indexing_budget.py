@@ -10,12 +10,9 @@ import pytest
 from tests.storage.model.invariants import check_records
 from tests.storage.test_filter_indexes import BLUE, RED, WANTED, Shard
 from trimaran.storage import limits
-from trimaran.storage.block import StoredMessage
-from trimaran.storage.filters import indexer
 from trimaran.storage.filters.budget import Budget
 from trimaran.storage.filters.filter import Filter, MatchResult
 from trimaran.storage.filters.indexer import Indexer
-from trimaran.storage.filters.subscriptions import MessageView
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.send import Send
@@ -27,13 +24,13 @@ FILTERS = [f'{{"colour": ["red", "{number}"]}}' for number in range(5)]
 @pytest.fixture
 def judged(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """Count the filter evaluations in all scans, and in the longest one."""
-    counts, judge = Counter[str](), indexer._evaluate
+    counts, judge = Counter[str](), Filter.evaluate
 
-    def counted(filter_: Filter, part: StoredMessage, view: MessageView) -> MatchResult:
+    def counted(filter_: Filter, fields) -> MatchResult:
         counts["all"] += 1
-        return judge(filter_, part, view)
+        return judge(filter_, fields)
 
-    monkeypatch.setattr(indexer, "_evaluate", counted)
+    monkeypatch.setattr(Filter, "evaluate", counted)
     return counts
 
 

@@ -31,6 +31,12 @@ def no_subscription() -> AwsError:
     return sns("NotFoundException", "Subscription does not exist")
 
 
+def _matching_too_long(refusal: Refused) -> AwsError:
+    if refusal.detail:
+        return invalid(f"Message Reason: it is too complex for the filter policy of subscription {refusal.detail}")
+    return sns("ThrottledException", "The topic's filters take too long for these messages. Send smaller batches.")
+
+
 def no_dedup_id() -> AwsError:
     """Return the error for a FIFO message without a deduplication id."""
     return invalid(
@@ -81,9 +87,7 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.COPIES_LIMIT: lambda refusal: invalid(
         f"TopicArn Reason: a batch can create at most {refusal.limit} messages across all queues. Send smaller batches."
     ),
-    refusals.MATCHING_TOO_LONG: lambda _: sns(
-        "ThrottledException", "The topic's filters take too long for these messages. Send smaller batches."
-    ),
+    refusals.MATCHING_TOO_LONG: _matching_too_long,
     refusals.TARGETS_CHANGED: lambda _: sns(
         "ThrottledException", "The topic's subscriptions changed during the publish. Retry the request."
     ),

@@ -32,8 +32,6 @@ TAG_PREFIX = "tag:"
 MESSAGE_BYTES_DEFAULT = 256 * 1024
 LARGE_MESSAGE_SUBSCRIPTIONS_MAX = 100
 """Subscription limit of a topic whose `MaximumMessageSize` is above the default."""
-DATA_PROTECTION_MAX = 30_720
-"""Maximum length of a data protection policy."""
 
 _FEEDBACK = ("Application", "Firehose", "HTTP", "Lambda", "SQS")
 INTEGERS = {MESSAGE_SIZE: (1024, 1024 * 1024)} | {f"{each}SuccessFeedbackSampleRate": (0, 100) for each in _FEEDBACK}
@@ -130,9 +128,9 @@ def _invalid_value(name: str, text: str, expected: str) -> AwsError:
 
 
 def check_data_protection(policy: str) -> str:
-    """Check a data protection policy; an empty one removes it. Raises `AwsError`."""
-    if len(policy) > DATA_PROTECTION_MAX or (policy and json_object(policy) is None):
-        raise invalid(f"{DATA_PROTECTION} Reason: it must be a JSON object of at most {DATA_PROTECTION_MAX} characters")
+    """Accept only the empty data protection policy, which removes a stored one. Raises `AwsError`."""
+    if policy:
+        raise unsupported_attribute(DATA_PROTECTION)
     return policy
 
 

@@ -10,6 +10,7 @@ from trimaran.api.aws.errors import AwsError, sns
 UNSUPPORTED_ATTRIBUTES: dict[str, str] = {
     # Topic attributes.
     "ArchivePolicy": "message archives",
+    "DataProtectionPolicy": "the detection of sensitive data; nothing would be masked or blocked",
     # Subscription attributes.
     "DeliveryPolicy": "an http or https endpoint; delivery to a queue is never retried",
     "ReplayPolicy": "message archives",

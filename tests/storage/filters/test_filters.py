@@ -14,7 +14,7 @@ from trimaran.storage import limits
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
-from trimaran.storage.filters.fields import attribute_fields, body_fields
+from trimaran.storage.filters.fields import BRACKETS_MAX, attribute_fields, body_fields
 from trimaran.storage.filters.filter import Filter, FilterScope
 from trimaran.storage.filters.value_tests import _LOWERCASE_OF, fold
 
@@ -90,8 +90,7 @@ def test_docs_state_the_limits() -> None:
         limits.FILTER_STARS_MAX,
     }
     for limit in (
-        limits.FILTER_BODY_BYTES_MAX,
-        limits.FILTER_BODY_NESTING_MAX,
+        BRACKETS_MAX,
         limits.FILTER_BODY_DIGITS_MAX,
         limits.FILTER_STEPS_MAX,
     ):
@@ -192,33 +191,57 @@ def test_body_filters(policy: Any, message: Any, answer: bool) -> None:
         b'"a"',
         b"[]",
         b"{} {}",
-        b"\xef\xbb\xbf{}",
-        b'{"a": "\xff"}',
-        b'{"a": "\\ud800"}',
-        b'{"a": NaN}',
-        b'{"a": 1e99999}',
-        b'{"a": 1e+00001}',
         b'{"a": 01}',
-        b'{"a": "\x01"}',
-        b'{"a": ' + b"9" * 641 + b"}",
-        b'{"a": 0.' + b"0" * 641 + b"1}",
-        b'{"a": ' + b"[" * 64 + b"]" * 64 + b"}",
-        b'{"a": ' + b"[" * 100_000,
-        b'{"a": "' + b"x" * limits.FILTER_BODY_BYTES_MAX + b'"}',
+        b"\xff" + b"[9" * 300_000,
+        b"[" * 300_000,
     ],
+    ids=lambda body: repr(body[:12]),
 )
-def test_invalid_or_oversized_body_matches_nothing(body: bytes) -> None:
+def test_body_that_is_no_json_object_matches_nothing(body: bytes) -> None:
     assert body_fields(body) is None
     assert not wants({"b": [{"exists": False}]}, body, "body")
 
 
-def test_body_limits_are_exact() -> None:
-    assert body_fields(b'{"a": ' + b"9" * 640 + b"}") == {"a": 10**640 - 1}
-    assert body_fields(b'{"a": ' + b"[" * 63 + b"]" * 63 + b"}") is not None
-    text = b"x" * (limits.FILTER_BODY_BYTES_MAX - 9)
-    assert body_fields(b'{"a": "%b"}' % text[1:]) == {"a": text[1:].decode()}
-    digits, brackets = b"9" * 10_000, b'[{\\"' * 1000
-    assert body_fields(b'{"a": "%b%b\\\\"}' % (digits, brackets)) is not None, "in a text they are only characters"
+MIB = 1024 * 1024
+ODD_VALUES = {
+    "long text": b'"%b"' % (b"x" * (MIB - 100)),
+    "many objects": b"[%b]" % b",".join([b'{"n":1}'] * (MIB // 9)),
+    "deep": b"[" * 600 + b"]" * 600,
+    "invalid UTF-8": b'"\xff"',
+    "half a surrogate pair": b'"\\ud800"',
+    "control character": b'"\x01"',
+    "NaN": b"[NaN, Infinity, -Infinity]",
+    "large exponent": b"1e99999",
+    "longest number": b"9" * limits.FILTER_BODY_DIGITS_MAX,
+    "digits and brackets in a text": b'"%b%b\\\\"' % (b"9" * 10_000, b'[{\\"' * 200_000),
+}
+
+
+@pytest.mark.parametrize("start", [b"", b"\xef\xbb\xbf\n"])
+@pytest.mark.parametrize("name", ODD_VALUES)
+def test_body_filter_reads_large_deep_and_odd_json(name: str, start: bytes) -> None:
+    body = b'%b{"a": %b, "kind": "order"}' % (start, ODD_VALUES[name])
+    assert wants({"kind": ["order"]}, body, "body")
+    assert not wants({"kind": ["refund"]}, body, "body")
+    conditions = [{"numeric": ["=", 7]}, {"cidr": "10.0.0.0/8"}, {"equals-ignore-case": "é"}, 7]
+    mismatch = compile_filter(json.dumps({"a": conditions}), "body").explain(body_fields(body))
+    assert mismatch is not None
+    assert str(mismatch).encode()
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        b"9" * (limits.FILTER_BODY_DIGITS_MAX + 1),
+        b"1e" + b"9" * 30,
+        b"[" * 100_000 + b"]" * 100_000,
+        b"[%b]" % b",".join([b"[]"] * (BRACKETS_MAX // 2)),
+    ],
+    ids=["digits", "exponent", "depth", "brackets"],
+)
+def test_body_filter_says_that_it_cannot_evaluate_a_body(value: bytes) -> None:
+    result = compile_filter('{"kind": ["order"]}', "body").evaluate(body_fields(b'{"kind": "order", "a": %b}' % value))
+    assert (result.matched, result.timed_out) == (False, True)
 
 
 def test_undecodable_attributes_count_as_empty() -> None:
@@ -404,7 +427,7 @@ def test_combinations_are_counted_as_in_sns(policy: Any, combinations: int) -> N
         (
             {"a": [1]},
             b"[1]",
-            "the message: wanted a body that is one JSON object of moderate size and depth, found some",
+            "the message: wanted a body that is one JSON object, found some",
         ),
     ],
 )
@@ -504,7 +527,6 @@ CALLS_MAX = 5 * limits.FILTER_STEPS_MAX
     ("name", "compiled", "body"), costly(), ids=lambda value: value if isinstance(value, str) else ""
 )
 def test_worst_case_cost_is_bounded(name: str, compiled: Filter, body: bytes) -> None:
-    assert len(body) <= limits.FILTER_BODY_BYTES_MAX
     assert calls(lambda: compiled.matches(body_fields(body))) < CALLS_MAX
     compiled.explain(body_fields(body))
 
