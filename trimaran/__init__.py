@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from trimaran.client.messages import AsyncMessage
     from trimaran.client.queues import AsyncQueue
     from trimaran.client.schedules import AsyncSchedule
+    from trimaran.client.sent import Duplicate, Published
     from trimaran.client.topics import AsyncTopic
 
 __version__ = "0.7.0"
@@ -51,10 +52,12 @@ __all__ = [
     "Client",
     "Conflict",
     "DeadLetter",
+    "Duplicate",
     "Full",
     "LeaseLost",
     "Message",
     "NotFound",
+    "Published",
     "Queue",
     "RetryLater",
     "Schedule",
@@ -73,6 +76,7 @@ _MODULES = {
     "trimaran.client.messages": ("AsyncMessage",),
     "trimaran.client.queues": ("AsyncQueue",),
     "trimaran.client.schedules": ("AsyncSchedule",),
+    "trimaran.client.sent": ("Duplicate", "Published"),
     "trimaran.client.topics": ("AsyncTopic",),
 }
 

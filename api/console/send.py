@@ -68,7 +68,10 @@ async def post(visit: Visit) -> web.Response:
     message |= {name: value for name in ("key", "group") if (value := form.get(name, original.get(name)))}
     message |= {name: read_number(form, name) for name in ("priority", "delay_ms") if _is_positive(form, name)}
     target = _target(queue, original)
-    sent = await visit.call("POST", path_of(target, "messages"), message, returns=SentOut)
+    (sent,) = (await visit.call("POST", path_of(target, "messages"), message, returns=SentOut))["messages"]
+    if "duplicate" in sent:
+        detail = f"{target} took this for a duplicate of message {sent['message_id']}, so nothing was sent or deleted"
+        raise invalid("body", detail, "Change the body, or wait until the queue's dedup window has passed.", status=409)
     if form.get("instead") and form.get("like"):
         try:
             await visit.call("DELETE", path_of(queue, "messages", form["like"]))
@@ -76,9 +79,7 @@ async def post(visit: Visit) -> web.Response:
             # A 404 means that the original was acked or deleted in the meantime.
             if problem.status != 404:
                 raise
-    return visit.redirect(
-        f"/console/queues/{quote(target, safe='')}/messages/{sent['messages'][0]['message_id']}", "sent"
-    )
+    return visit.redirect(f"/console/queues/{quote(target, safe='')}/messages/{sent['message_id']}", "sent")
 
 
 async def _original(visit: Visit, queue: str, message_id: str) -> ListedOut:

@@ -84,3 +84,20 @@ async def test_topics_are_created_subscribed_tested_published_to_and_shown(
 def test_topics_report_usage_errors(tokens: tuple[str, ...], said: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["topics", *tokens]) == 2
     assert said in capsys.readouterr().err
+
+
+async def test_subscribe_replaces_a_different_subscription_only_if_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with gateway() as node:
+        monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
+        await node.http.put("/v1/topics/t", json={})
+        await node.http.put("/v1/queues/q", json={})
+
+        async def subscribe(*flags: str) -> tuple[int, str]:
+            code = await asyncio.to_thread(run, ["topics", "subscribe", "t", "s", "q", *flags])
+            return code, (await (await node.http.get("/v1/topics/t/subscriptions/s")).json())["pattern"]
+
+        first = ("--pattern", "a", "--filter", '{"n": [1.5]}')
+        assert await subscribe(*first) == await subscribe(*first) == (0, "a")
+        assert await subscribe("--pattern", "b") == await subscribe("--pattern", "a") == (1, "a")
+        assert await subscribe(*first, "--filter", "{}") == await subscribe(*first, "--pattern", "b") == (2, "a")
+        assert await subscribe("--pattern", "b", "--replace") == (0, "b")

@@ -184,3 +184,21 @@ async def test_common_mistakes_get_python_specific_advice(client: AsyncClient) -
         await client.queue("orders").send("x")
     with pytest.raises(TypeError, match="seconds or a timedelta, not '5m'"):
         await client.queue("orders").send("x", delay="5m")
+
+
+async def test_subscribe_refuses_to_drop_a_filter_or_an_earlier_subscription(client: AsyncClient) -> None:
+    queue, topic = await client.queue("q").create(), await client.topic("t").create()
+    with pytest.raises(ValueError, match="one filter"):
+        await topic.subscribe(queue, where={"a": [1]}, where_body={"b": [1]})
+    with pytest.raises(APIError):
+        await topic.subscribe(queue, where={"a": []})
+    for _ in range(2):
+        await topic.subscribe(queue, pattern="a")
+    with pytest.raises(ValueError, match="replace"):
+        await client.topic("t").subscribe(queue, pattern="b")
+    await topic.subscribe(queue, name="second", pattern="b")
+    assert [await topic.publish("x", routing_key=key) for key in "abc"] == [["q"], ["q"], []]
+    await topic.subscribe(queue, name="q", pattern="c")
+    assert [await topic.publish("x", routing_key=key) for key in "ac"] == [[], ["q"]]
+    await topic.unsubscribe("q")
+    await topic.subscribe(queue, pattern="a")

@@ -372,3 +372,13 @@ async def test_malformed_input_is_refused_with_400() -> None:
                 ("/queues/jobs/settings", settings),
             ):
                 assert (await visitor.send(where, form)).status == 400, value[:30]
+
+
+async def test_send_as_new_keeps_the_original_if_the_copy_is_a_duplicate() -> None:
+    async with visited() as visitor:
+        await ask(visitor.node, "PUT", "/v1/queues/jobs", {"dedup_by": "content", "dedup_window_ms": 60_000})
+        await ask(visitor.node, "POST", "/v1/queues/jobs/messages", {"body": "x"})
+        form = (await visitor.get("/queues/jobs/send?like=1")).form(do="send", like="1")
+        page = await visitor.send("/queues/jobs/send", form | {"body": "x", "instead": "yes"})
+        assert "duplicate of message 1" in page.source
+        assert (await message(visitor, 1))["body"] == "x"

@@ -112,7 +112,7 @@ def send(
     request = {"messages": [as_message(read_body(body or "")) | options]}
     advice = (
         f"The message may have been stored. Before you repeat this, check: trimaran message list {printable(queue)}\n"
-        "A send with --dedup-id is safe to repeat, if the queue has a dedup_window."
+        "A send with --dedup-id is safe to repeat within the dedup window."
     )
     with explaining_unknown_outcome(advice):
         (sent,) = connect().post_single(path_of("queue", queue, "messages"), request, returns=SentOut)["messages"]

@@ -21,6 +21,7 @@ from trimaran.api.responses import (
 from trimaran.cli.terminal.client import Client, Connect, Refused, explaining_unknown_outcome, path_of
 from trimaran.cli.terminal.messages import as_message, read_attribute, read_body
 from trimaran.cli.terminal.output import (
+    CommandError,
     UsageError,
     json_option,
     print_line,
@@ -155,8 +156,9 @@ def subscribe(
     pattern: Annotated[str, Parameter(help="Routing keys to match: * matches one word, # any number.")] = "#",
     filter_: Annotated[str | None, Parameter(name="--filter", help="A JSON filter that messages must match.")] = None,
     filter_on: Annotated[Literal["attributes", "body"], Parameter(help="The part to filter on.")] = "attributes",
+    replace: Annotated[bool, Parameter(help="Replace a different subscription of this name.")] = False,
 ) -> Result:
-    """Subscribe a queue to a topic. An existing subscription of this name is replaced.
+    """Subscribe a queue to a topic. For each further pattern or filter, add a subscription with another name.
 
     ```
     trimaran topics subscribe orders audit audit
@@ -167,9 +169,28 @@ def subscribe(
     params: dict[str, Any] = {"queue": queue, "pattern": pattern, "filter_on": filter_on}
     if filter_ is not None:
         params["filter"] = json_option("--filter", filter_)
-    response = connect().request("PUT", _path(topic, subscription), params, returns=SubscriptionPutOut)
+    path = _path(topic, subscription)
+    client = connect()
+    if not replace and _differs(client, path, params):
+        raise CommandError(
+            f"topic {printable(topic)} has a different subscription {printable(subscription)}. "
+            "Give another name to add a second one, or --replace to replace it"
+        )
+    response = client.request("PUT", path, params, returns=SubscriptionPutOut)
     text = f"queue {printable(queue)} is subscribed to {printable(topic)} as {printable(subscription)}"
     return Result(response, text)
+
+
+def _differs(client: Client, path: str, params: dict[str, Any]) -> bool:
+    """Whether a subscription exists that a PUT of `params` would change."""
+    try:
+        found = client.request("GET", path, returns=SubscriptionOut)
+    except Refused as refused:
+        if refused.slug == "subscription-not-found":
+            return False
+        raise
+    wanted = {"filter": None, "dead_letter_queue": None, "sns_envelope": False} | params
+    return not wanted.items() <= found.items()
 
 
 @topics.command

@@ -33,6 +33,8 @@ class BaseClient:
         self.leases = Leases(nodes)
         self.failure_delay_s: float | None = None
         self.subscriptions: set[RunningSubscription] = set()
+        self.topic_subscriptions: dict[str, dict[str, dict[str, Any]]] = defaultdict(dict)
+        """Internal: the subscriptions to topics that this client has made, by topic and name."""
         self._cleanups: set[asyncio.Task[None]] = set()
         self._overdue: set[asyncio.Task[None]] = set()
         """The tasks in `_cleanups` that a call of `release` gave up waiting for. Later calls do not wait for them."""

@@ -130,13 +130,14 @@ class Batcher(Generic[A, B]):
                 if len(batch) == 1:
                     _fail(batch, error)
                     return
-                half = batch[: len(batch) // 2]
-                batch = batch[len(batch) // 2 :]
-                await self._send(half)
+                batch = await self._send_first_half(batch)
             except APIError as rejection:
                 if len(batch) == 1:
                     _fail(batch, rejection)
                     return
+                if rejection.problem.get("field") == "$.messages":  # The items are valid, but not together.
+                    batch = await self._send_first_half(batch)
+                    continue
                 invalid = _INVALID_INDEX.match(str(rejection.problem.get("field", "")))
                 if invalid is not None:
                     _fail([batch.pop(int(invalid[1]))], rejection)
@@ -156,6 +157,11 @@ class Batcher(Generic[A, B]):
                 if not isinstance(error, Exception):
                     raise
                 return
+
+    async def _send_first_half(self, batch: list[tuple[A, asyncio.Future[B]]]) -> list[tuple[A, asyncio.Future[B]]]:
+        """Send the first half of a batch, and return the rest."""
+        await self._send(batch[: len(batch) // 2])
+        return batch[len(batch) // 2 :]
 
 
 def _fail(batch: Iterable[tuple[A, asyncio.Future[B]]], error: BaseException) -> None:

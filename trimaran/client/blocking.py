@@ -17,8 +17,9 @@ from trimaran.client.options import Changes, Duration, Options, PushOptions, Set
 from trimaran.client.queues import SECRET_OVERLAP_S, AsyncQueue
 from trimaran.client.receiver import Receiver
 from trimaran.client.schedules import AsyncSchedule, ScheduleOptions
+from trimaran.client.sent import Published, message_ids, read_published
 from trimaran.client.subscription import WAIT_S, receive_params
-from trimaran.client.topics import AsyncTopic, receiving_queues
+from trimaran.client.topics import AsyncTopic
 from trimaran.client.transport.direct import DirectConnection
 
 T = TypeVar("T")
@@ -166,8 +167,7 @@ class Queue(Generic[T]):
             raise core._with_remedy(rejection) from None
         finally:
             direct.release()
-        message_id: int = document["messages"][0]["message_id"]
-        return message_id
+        return message_ids(document["messages"])[0]
 
     def send_batch(
         self, bodies: Iterable[T], *, idempotency_key: str | None = None, **options: Unpack[Options]
@@ -349,7 +349,7 @@ class Topic(Generic[T]):
 
     def publish(
         self, body: T, *, routing_key: str = "", idempotency_key: str | None = None, **options: Unpack[Options]
-    ) -> list[str]:
+    ) -> Published:
         """Publish a message, and return the names of the queues that received it."""
         core = self.core
         direct = self._client._direct
@@ -357,7 +357,7 @@ class Topic(Generic[T]):
             return LOOP.run(core.publish(body, routing_key=routing_key, idempotency_key=idempotency_key, **options))
         try:
             request = core._publish_request(body, routing_key, idempotency_key, options)
-            return receiving_queues(core.client.nodes.perform_blocking(request, direct))
+            return read_published(core.client.nodes.perform_blocking(request, direct))
         finally:
             direct.release()
 
@@ -469,9 +469,7 @@ class Message(BaseMessage[T]):
 
     def _settle(self, error: BaseException | None, transaction: AsyncTransaction | None = None) -> bool:
         self._end_span(error)
-        if transaction is None:
-            return LOOP.run(self.core.settle(error))
-        return LOOP.run(self.core.settle(error, transaction.sends, transaction.trace))
+        return LOOP.run(self.core.settle(error, transaction))
 
 
 class Transaction:
@@ -479,6 +477,11 @@ class Transaction:
 
     def __init__(self) -> None:
         self.core = AsyncTransaction()
+
+    @property
+    def message_ids(self) -> list[int]:
+        """After the commit, what `Queue.send` would have returned for each message. Empty if nothing was committed."""
+        return self.core.message_ids
 
     def send(self, queue: Queue[S], body: S, **options: Unpack[Options]) -> None:
         """Add a message, which is sent only if the transaction commits."""

@@ -17,6 +17,7 @@ from trimaran.client.failure_delays import delay_ms_of
 from trimaran.client.leases import RENEWAL_DIVISOR, now_s
 from trimaran.client.nodes import Response
 from trimaran.client.options import Duration, Options
+from trimaran.client.sent import message_ids
 from trimaran.client.tracebacks import format_traceback
 from trimaran.client.tracing import ProcessSpan, current_trace, is_configured
 
@@ -264,7 +265,7 @@ class AsyncMessage(BaseMessage[T]):
             if not await self.settle(error):
                 raise
         else:
-            await self.settle(None, transaction.sends, transaction.trace)
+            await self.settle(None, transaction)
 
     async def __aenter__(self) -> Self:
         self._enter()
@@ -287,12 +288,7 @@ class AsyncMessage(BaseMessage[T]):
         if self._worker is not None:
             self._worker.cancel()
 
-    async def settle(
-        self,
-        error: BaseException | None,
-        sends: list[dict[str, Any]] | None = None,
-        trace: dict[str, str] | None = None,
-    ) -> bool:
+    async def settle(self, error: BaseException | None, transaction: AsyncTransaction | None = None) -> bool:
         """Internal: settle the message when its block exits, and return whether to suppress the block's exception.
 
         A failure to settle is only logged: the message will be redelivered, and the consumer should continue.
@@ -306,9 +302,9 @@ class AsyncMessage(BaseMessage[T]):
             cause, error = error, RuntimeError("the block raised CancelledError, but the consumer was not cancelled")
             error.__cause__ = cause
         try:
-            if error is None and (self.is_held or sends):
+            if error is None and (self.is_held or (transaction is not None and transaction.sends)):
                 try:
-                    await self._commit(sends or [], trace)
+                    await self._commit(transaction)
                 except APIError as rejection:
                     error = rejection
                     self.logs_failure = True
@@ -351,23 +347,26 @@ class AsyncMessage(BaseMessage[T]):
         if self.is_lost and self._worker is not None:
             self._worker.cancel()
 
-    async def _commit(self, sends: list[dict[str, Any]], trace: dict[str, str] | None) -> None:
-        if not sends:
-            return (
-                await self.ack(self.result) if self.pending_acks is None else self._ack_in_background(self.pending_acks)
-            )
+    async def _commit(self, transaction: AsyncTransaction | None) -> None:
+        if transaction is None or not transaction.sends:
+            if self.pending_acks is None:
+                await self.ack(self.result)
+            else:
+                self._ack_in_background(self.pending_acks)
+            return
         ack: dict[str, Any] = {"queue": self.queue.name, "receipts": [self.receipt]}
         if self.result is not None:
             ack["notes"] = {self.receipt: self.result}
-        steps = {"acks": [ack], "sends": sends}
+        steps = {"acks": [ack], "sends": transaction.sends}
         try:
-            await self.queue.client.nodes.request("POST", "/v1/transactions", steps, trace=trace)
+            response = await self.queue.client.nodes.request("POST", "/v1/transactions", steps, trace=transaction.trace)
         except Conflict as rejection:
             if rejection.error_type != "stale-receipt":
                 raise
             raise LeaseLost(
                 f"cannot commit the transaction of {self!r}: its lease was lost, so nothing was sent"
             ) from rejection
+        transaction.message_ids = message_ids(step["messages"][0] for step in response.document["sends"])
 
     def _submit_ack(self, note: str | None) -> asyncio.Future[bool | None]:
         self._untrack()
@@ -439,6 +438,8 @@ class AsyncTransaction:
 
     def __init__(self) -> None:
         self.sends: list[dict[str, Any]] = []
+        self.message_ids: list[int] = []
+        """After the commit, what `send` of a queue would have returned for each message. Empty without a commit."""
         self.trace: dict[str, str] = {}
         """Internal: the trace headers for the commit, from the first send that ran in a span."""
 

@@ -17,7 +17,6 @@ from trimaran.client.declarations import differences
 from trimaran.client.errors import Conflict, Full, NotFound, Unavailable
 from trimaran.client.leases import now_s
 from trimaran.client.messages import AsyncMessage, messages_of
-from trimaran.client.nodes import Response
 from trimaran.client.options import (
     Changes,
     Duration,
@@ -29,6 +28,7 @@ from trimaran.client.options import (
     milliseconds,
 )
 from trimaran.client.receiver import Receiver
+from trimaran.client.sent import message_ids
 from trimaran.client.subscription import WAIT_S, receive_params
 from trimaran.client.tracing import TRACE_ATTRIBUTES, current_trace, with_current_trace
 from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S, Request
@@ -93,6 +93,9 @@ class AsyncQueue(BaseQueue[T]):
                 id of the first message. Under very high load, the cluster remembers a key for only five minutes.
             **options: `delay`, `at`, `ttl`, `priority`, `attributes`, `group`, `key`, `unique` and `dedup_id`.
 
+        Returns:
+            The id. If the queue already had the message and did not store it again, the id is a `Duplicate`.
+
         Raises:
             TypeError: The body has the wrong type, or the message cannot be encoded.
             TooLarge: The body exceeds the queue's `body_bytes_max`.
@@ -108,9 +111,15 @@ class AsyncQueue(BaseQueue[T]):
     ) -> list[int]:
         """Send up to 1,000 messages atomically, and return their ids in order.
 
-        The options apply to every message. Arguments and errors are otherwise those of `send`.
+        The options apply to every message. So `dedup_id` and `unique` raise `ValueError` for several messages.
+        Arguments, results and errors are otherwise those of `send`.
         """
         messages = [self.codec.message(body, options) for body in bodies]
+        if len(messages) > 1 and (options.get("dedup_id") or options.get("unique")):
+            raise ValueError(
+                "dedup_id or unique would make every message a duplicate of the first: "
+                "give the batch an idempotency_key, or send each message with its own id"
+            )
         return await self._post_messages(messages, idempotency_key) if messages else []
 
     async def receive_batch(
@@ -423,11 +432,12 @@ class AsyncQueue(BaseQueue[T]):
 
     async def _send_batched(self, messages: Sequence[dict[str, Any]]) -> list[int]:
         """Send without trace headers: this runs in the context of an arbitrary earlier caller."""
-        return _message_ids(await self.post("messages", {"messages": messages}))
+        return message_ids((await self.post("messages", {"messages": messages})).document["messages"])
 
     async def _post_messages(self, messages: Sequence[dict[str, Any]], idempotency_key: str | None) -> list[int]:
         params, trace = _send_params(messages, idempotency_key)
-        return _message_ids(await self.post("messages", params, idempotency_key=idempotency_key, trace=trace))
+        response = await self.post("messages", params, idempotency_key=idempotency_key, trace=trace)
+        return message_ids(response.document["messages"])
 
     def _send_request(self, body: T, idempotency_key: str | None, options: Options) -> Request:
         """Return the request that `send` would make, for the blocking client."""
@@ -438,10 +448,6 @@ class AsyncQueue(BaseQueue[T]):
 
 def _group(message: dict[str, Any]) -> str:
     return str(message.get("group") or "")
-
-
-def _message_ids(response: Response) -> list[int]:
-    return [item["message_id"] for item in response.document["messages"]]
 
 
 def _send_params(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from copy import deepcopy
 from typing import Any, Generic, Self, TypeVar, Unpack
 from urllib.parse import quote
 
@@ -12,6 +13,7 @@ from trimaran.client.options import (
     Options,
 )
 from trimaran.client.queues import AsyncQueue
+from trimaran.client.sent import Published, read_published
 from trimaran.client.tracing import current_trace
 from trimaran.client.transport.attempts import Request
 
@@ -51,24 +53,44 @@ class AsyncTopic(Generic[T]):
             name: The subscription's name, by default the queue's. A subscription with the same name is replaced.
             pattern: A routing-key pattern, such as `orders.*`. By default, every routing key matches.
             where: A filter on message attributes.
-            where_body: A filter on the JSON body. It is ignored if `where` is given.
+            where_body: A filter on the JSON body.
+
+        Raises:
+            ValueError: Both filters are given. Or `name` is omitted, and the call would replace a different
+                subscription that this client has made.
         """
+        if where is not None and where_body is not None:
+            raise ValueError("a subscription has one filter: give either where or where_body")
         params: dict[str, Any] = {"queue": queue.name} | ({"pattern": pattern} if pattern else {})
         if where is not None:
-            params["filter"] = where
+            params["filter"] = dict(where)
         elif where_body is not None:
-            params |= {"filter": where_body, "filter_on": "body"}
-        await self.client.nodes.request(
-            "PUT", f"{self.path}/subscriptions/{quote(name or queue.name, safe='')}", params, by_program=True
-        )
+            params |= {"filter": dict(where_body), "filter_on": "body"}
+        made = self.client.topic_subscriptions[self.name]
+        subscription = name or queue.name
+        if not name and made.get(subscription, params) != params:
+            raise ValueError(
+                f"this would replace the subscription of {queue.name} to {self.name} that this client has made: "
+                f"give another name to add a second one, or name={subscription!r} to replace it"
+            )
+        before = made.get(subscription)
+        made[subscription] = deepcopy(params)  # before the request, so that a concurrent call finds it
+        path = f"{self.path}/subscriptions/{quote(subscription, safe='')}"
+        try:
+            await self.client.nodes.request("PUT", path, params, by_program=True)
+        except BaseException:
+            if before is None:
+                made.pop(subscription, None)
+            raise
 
     async def unsubscribe(self, name: str) -> None:
         """Delete a subscription. Its name defaults to the name of its queue."""
+        self.client.topic_subscriptions[self.name].pop(name, None)
         await self.client.nodes.request("DELETE", f"{self.path}/subscriptions/{quote(name, safe='')}")
 
     async def publish(
         self, body: T, *, routing_key: str = "", idempotency_key: str | None = None, **options: Unpack[Options]
-    ) -> list[str]:
+    ) -> Published:
         """Publish a message atomically: either every matching queue receives it, or none does.
 
         Args:
@@ -78,21 +100,17 @@ class AsyncTopic(Generic[T]):
             **options: Message options, as in `AsyncQueue.send`.
 
         Returns:
-            The names of the queues that received the message.
+            The names of the queues that have the message. The list's `duplicate` says whether it was sent before.
         """
         request = self._publish_request(body, routing_key, idempotency_key, options)
-        return receiving_queues((await self.client.nodes.perform(request)).document)
+        return read_published((await self.client.nodes.perform(request)).document)
 
     async def delete(self) -> None:
         """Delete the topic and its subscriptions. Messages that are already in queues remain."""
+        self.client.topic_subscriptions.pop(self.name, None)
         await self.client.nodes.request("DELETE", self.path)
 
     def _publish_request(self, body: T, routing_key: str, idempotency_key: str | None, options: Options) -> Request:
         message = self.codec.message(body, options) | ({"routing_key": routing_key} if routing_key else {})
         path = f"{self.path}/messages"
         return self.client.nodes.prepare("POST", path, message, idempotency_key=idempotency_key, trace=current_trace())
-
-
-def receiving_queues(document: dict[str, Any]) -> list[str]:
-    """Return the names of the queues in the response to a publish."""
-    return [item["queue"] for item in document["messages"][0]["queues"]]

@@ -18,6 +18,7 @@ from trimaran.api.http.fields import Duplicate, Id, RoutingKey, Time, describe
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import choice, path_number, queue_name, read_either, respond, too_large
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.messages.shared_ids import check_distinct
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import CONSISTENCY, KEY, TRACEPARENT, Route, Section, in_query
 from trimaran.storage.block import encode_block
@@ -136,7 +137,9 @@ def _encode(
     places = [place.format(position=position) for position in range(len(batch))]
     keys = [_routing_key(each.routing_key, f"{at}.routing_key") for each, at in zip(batch, places, strict=True)]
     encoded = [encode_message(message, at, key, trace) for message, at, key in zip(batch, places, keys, strict=True)]
-    return place, keys, encoded, read_runs(batch, places)
+    runs = read_runs(batch, places)
+    check_distinct(zip(keys, batch, strict=True), "$.messages")
+    return place, keys, encoded, runs
 
 
 async def publish(

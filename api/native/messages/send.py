@@ -20,6 +20,7 @@ from trimaran.api.http.problem import BATCH_PLACE, invalid, refused
 from trimaran.api.http.request import JSON, parse, queue_name, read_either, respond, too_large
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.messages.cloud_events import EVENT_TYPES, is_event, read_events
+from trimaran.api.native.messages.shared_ids import check_distinct
 from trimaran.api.openapi.examples import AT, Example
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route, Section
 from trimaran.cluster.client.merging import REQUEST_MESSAGES_MAX
@@ -89,6 +90,8 @@ async def send(
 ) -> SentOut:
     """Send a request's messages. See `encode_batch` for `place` and `trace`."""
     runs, block = await encode_batch(batch, place, trace)
+    if runs:
+        check_distinct([(queue, message) for message in batch], "$.messages")
     if len(block) > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
         if trace:  # the messages may fit without it
             return await send(submit_operation, queue, batch, place)
@@ -122,7 +125,10 @@ def part_of(
     if len(batch) == 1 and not has_options(batch[0]):  # the common case
         return SendPart(queue, [encode_message(batch[0], "$", "", trace)], [], key)
     places = _places("$", len(batch))  # an invalid request runs alone, and gets its exact error then
-    return SendPart(queue, _encode_all(batch, places, trace), read_runs(batch, places), key)
+    part = SendPart(queue, _encode_all(batch, places, trace), read_runs(batch, places), key)
+    if part.runs and len(batch) > 1:
+        check_distinct([(queue, message) for message in batch], "$.messages")
+    return part
 
 
 def parse_send(body: bytes, form: str) -> SendIn | PackedSendIn:

@@ -7,13 +7,14 @@ from typing import Any, Literal, TypedDict
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET, UnsetType
 
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.gateway.message_format import decode_message
 from trimaran.api.gateway.receipts import new_token, read_receipts
 from trimaran.api.gateway.submit import submit
 from trimaran.api.http.encoder import encode_list
-from trimaran.api.http.fields import Id, Time
+from trimaran.api.http.fields import Duplicate, Id, Time
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import (
     MESSAGE_ID_MAX,
@@ -63,6 +64,7 @@ class SimpleSent(msgspec.Struct):
 
     message_id: Id
     timestamp: Time
+    duplicate: Duplicate | UnsetType = UNSET
 
 
 class SimpleListed(TypedDict):
@@ -111,6 +113,9 @@ async def send_to_default(request: web.Request) -> web.Response:
     text = (await read(request, SimpleMessage)).message
     block = encode_block([(text.encode(), b"")])
     sent = (await _on_default(request, Send(QUEUE, 1), block)).outcome
+    if sent.runs:  # the queue deduplicates by content
+        original = sent.runs[0]
+        return respond(request, SimpleSent(original.message_id, timestamp(original.sent_ms), True), 201)
     return respond(request, SimpleSent(sent.message_id, timestamp(sent.at_ms)), 201)
 
 

@@ -21,6 +21,7 @@ from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import RequestBody, check_queue, read_either, respond, too_large
 from trimaran.api.native.messages.send import SentMessageOut, encode_batch, sent_messages
 from trimaran.api.native.messages.settle import AckIn, ExtendIn, NackIn, ack_of, check_nack, extend_of, nack_of
+from trimaran.api.native.messages.shared_ids import check_distinct
 from trimaran.api.openapi.examples import AT, RECEIPT, Example
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route, Section
 from trimaran.storage.limits import (
@@ -170,6 +171,7 @@ async def _commit(request: web.Request, params: TransactionIn | PackedTransactio
         blocks.append(block)
         steps.append(_Step(Send(sending.queue, len(sending.messages), runs), place))
     _check_limits(steps)
+    check_distinct([(sending.queue, message) for sending in sends for message in sending.messages], "$.sends")
     if sum(map(len, blocks)) > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
         if trace:  # the messages may fit without it
             return await _commit(request, params, {})

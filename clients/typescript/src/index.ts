@@ -5,6 +5,6 @@ export type { Key, TemporaryKey } from "./credentials.js";
 export { APIError, DeadLetter, LeaseLost, NoReply, RetryLater, TrimaranError, Unavailable } from "./errors.js";
 export type { Outcome } from "./errors.js";
 export type { Message } from "./message.js";
-export type { CallOptions, PublishOptions, RequestOptions, SendOptions } from "./options.js";
+export type { CallOptions, DuplicateOptions, PublishOptions, RequestOptions, SendOptions } from "./options.js";
 export type { Queue, QueueOptions, Topic } from "./queue.js";
 export type { ClientOptions } from "./settings.js";

@@ -1,10 +1,11 @@
 /** A message, as its handler sees it. */
 
 import { type Attributes, type MessageOptions, decodeAttributes, decodeBody, encodeMessage, textOf } from "./codec.js";
+import { watchForDuplicate } from "./duplicates.js";
 import { TrimaranError } from "./errors.js";
 import { toJson } from "./json.js";
 import type { Lease } from "./leases.js";
-import type { SendOptions } from "./options.js";
+import type { DuplicateOptions, SendOptions } from "./options.js";
 import type { DeliveredOut, SendsIn } from "./wire.js";
 
 /** The part of a `Queue` that `sendWithAck` needs. `send` is listed only so that TypeScript can infer `T`. */
@@ -30,7 +31,7 @@ export interface Message<T = unknown> {
    */
   readonly signal: AbortSignal;
   /** Send a message if and only if this one is acked. */
-  sendWithAck<S>(queue: Destination<S>, body: NoInfer<S>, options?: MessageOptions): void;
+  sendWithAck<S>(queue: Destination<S>, body: NoInfer<S>, options?: MessageOptions & DuplicateOptions): void;
 }
 
 /** Decode a message. Its `sendWithAck` adds to `sends`. */
@@ -57,6 +58,7 @@ export function messageOf<T>(
       if (lease.isSettling) throw new TrimaranError("sendWithAck must be called before the handler ends.");
       const message = encodeMessage(body, options);
       toJson(message); // Throws now, in the handler, if an attribute or an option is invalid.
+      watchForDuplicate(message, options);
       const step = sends.find((each) => each.queue === name);
       if (step) step.messages.push(message);
       else sends.push({ queue: name, messages: [message] });

@@ -9,7 +9,12 @@ export interface CallOptions {
   signal?: AbortSignal;
 }
 
-export interface SendOptions extends MessageOptions, CallOptions {}
+export interface DuplicateOptions {
+  /** Called if the queue or topic already had the message, and did not store it again. `id` is what the call returns. */
+  onDuplicate?: (id: number) => void;
+}
+
+export interface SendOptions extends MessageOptions, CallOptions, DuplicateOptions {}
 
 export interface PublishOptions extends SendOptions {
   routingKey?: string;

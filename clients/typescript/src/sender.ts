@@ -7,9 +7,11 @@
 
 import { AsyncResource } from "node:async_hooks";
 import type { Call } from "./calls.js";
+import { type SentMessage, reportDuplicate, watchForDuplicate } from "./duplicates.js";
 import { APIError } from "./errors.js";
 import { toJson } from "./json.js";
 import type { Nodes } from "./nodes.js";
+import type { SendOptions } from "./options.js";
 import { outsideSpans, traceHeaders } from "./tracing.js";
 import { abortable } from "./waiting.js";
 import type { MessageIn, PublishedOut, SentOut } from "./wire.js";
@@ -24,7 +26,7 @@ interface Send {
    * finds the caller's span.
    */
   scope: AsyncResource;
-  resolve: (id: number) => void;
+  resolve: (sent: SentMessage | undefined) => void;
   reject: (error: unknown) => void;
 }
 
@@ -34,14 +36,21 @@ export class Sender {
 
   constructor(private readonly nodes: Nodes) {}
 
-  async send(path: string, body: MessageIn, { idempotencyKey, signal }: Partial<Call>, attemptTimeoutMs?: number) {
+  async send(path: string, body: MessageIn, options: SendOptions, attemptTimeoutMs?: number): Promise<number> {
+    watchForDuplicate(body, options);
+    const sent = await this.#send(path, body, options, attemptTimeoutMs);
+    reportDuplicate(body, sent);
+    return sent?.message_id ?? 0;
+  }
+
+  async #send(path: string, body: MessageIn, { idempotencyKey, signal }: SendOptions, attemptTimeoutMs?: number) {
     const call = { method: "POST", path, body, idempotencyKey, signal, attemptTimeoutMs, headers: traceHeaders() };
     // An idempotency key identifies a whole request, so a send with the caller's own key is never batched.
-    if (!body.group || idempotencyKey !== undefined) return (await this.#post(call))[0] ?? 0;
+    if (!body.group || idempotencyKey !== undefined) return (await this.#post(call))[0];
     const name = `${path} ${body.group}`;
     const fields = { size: toJson(body).length, scope: new AsyncResource("trimaran") };
     return this.nodes.track(signal, (signal) => {
-      const sent = new Promise<number>((resolve, reject) => {
+      const sent = new Promise<SentMessage | undefined>((resolve, reject) => {
         const waiting = this.#groups.get(name);
         const send = { ...fields, call: { ...call, signal, queuedAt: waiting && performance.now() }, resolve, reject };
         if (waiting) waiting.push(send);
@@ -60,8 +69,8 @@ export class Sender {
     for (let most = BATCH_MAX.messages; waiting.length;) {
       const batch = this.#take(waiting, most);
       try {
-        const ids = await this.#postBatch(batch);
-        batch.forEach((send, position) => send.resolve(ids[position] ?? 0));
+        const sent = await this.#postBatch(batch);
+        batch.forEach((send, position) => send.resolve(sent[position]));
         most = Math.min(2 * most, BATCH_MAX.messages);
       } catch (error) {
         if (batch.length > 1 && mayPassInParts(error)) {
@@ -91,7 +100,7 @@ export class Sender {
     return waiting.splice(0, count).filter(isWanted);
   }
 
-  async #postBatch(batch: Send[]): Promise<number[]> {
+  async #postBatch(batch: Send[]): Promise<SentMessage[]> {
     const last = batch.at(-1);
     if (!last) return [];
     if (batch.length === 1) return last.scope.runInAsyncScope(() => this.#post(last.call));
@@ -108,8 +117,8 @@ export class Sender {
     return outsideSpans(() => this.#post({ ...last.call, body: { messages }, headers: {}, signal: unwanted.signal }));
   }
 
-  async #post(call: Call): Promise<number[]> {
-    return (await this.nodes.call<SentOut | PublishedOut>(call)).document.messages.map((each) => each.message_id);
+  async #post(call: Call): Promise<SentMessage[]> {
+    return (await this.nodes.call<SentOut | PublishedOut>(call)).document.messages;
   }
 }
 

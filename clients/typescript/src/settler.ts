@@ -3,10 +3,11 @@
 import { setImmediate } from "node:timers/promises";
 import { inspect } from "node:util";
 import type { Post, Request, Result } from "./calls.js";
+import { reportDuplicate } from "./duplicates.js";
 import { APIError, DeadLetter, LeaseLost, RetryLater } from "./errors.js";
 import { RECEIPTS_MAX } from "./leases.js";
 import { traceHeaders } from "./tracing.js";
-import type { NackIn, ResultsOut, SendsIn } from "./wire.js";
+import type { CommittedOut, NackIn, ResultsOut, SendsIn } from "./wire.js";
 
 const REASON_BYTES_MAX = 1000;
 /**
@@ -54,11 +55,14 @@ export class Settler {
   async commit(receipt: string, note: string | undefined, sends: SendsIn[]): Promise<void> {
     const acks = [{ queue: this.queue, receipts: [receipt], notes: note === undefined ? {} : { [receipt]: note } }];
     try {
-      await this.post({
+      const { document } = await this.post<CommittedOut>({
         path: "/v1/transactions",
         body: { acks, sends },
         idempotencyKey: undefined,
         headers: traceHeaders(),
+      });
+      sends.forEach(({ messages }, step) => {
+        messages.forEach((message, position) => reportDuplicate(message, document.sends[step]?.messages[position]));
       });
     } catch (error) {
       throw error instanceof APIError && error.type === "stale-receipt" ? lostBeforeAck() : error;

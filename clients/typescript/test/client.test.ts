@@ -109,6 +109,24 @@ test("a burst of sends and the largest concurrency handle each message once", as
   assert.deepEqual([most, received.sort((one, other) => one - other)], [1000, numbers]);
 });
 
+test("onDuplicate reports the duplicates of sends, bursts, publishes and transactions", async (context) => {
+  const { client, queue, bodies } = await open<string>(context, { dedup_window_ms: 60_000 });
+  const reported: string[] = [];
+  const once = (name: string) => ({ dedupId: "d", onDuplicate: (id: number) => reported.push(`${name} ${id}`) });
+  await queue.send("first", once("first"));
+  await queue.send("second", once("second"));
+  await Promise.all(["a", "b", "c"].map((body) => queue.send(body, { ...once(body), group: "g" })));
+  await client.request("PUT", "/v1/topics/repeats");
+  await client.request("PUT", "/v1/topics/repeats/subscriptions/all", { queue: queue.name });
+  await client.topic("repeats").publish("published", once("published"));
+  const { queue: inputs } = await open<string>(context);
+  const consumer = inputs.consume((message) => (message.sendWithAck(queue, "output", once("output")), "done"));
+  await inputs.request("input");
+  await consumer.stop();
+  assert.deepEqual(reported, ["second 1", "a 1", "b 1", "c 1", "published 1", "output 1"]);
+  assert.deepEqual(await bodies(), ["first"]);
+});
+
 test("sendWithAck sends only with the ack", async (context) => {
   const { queue: mails, bodies } = await open<string>(context);
   const { client, queue } = await open<string>(context, { attempts_max: 1 });

@@ -75,7 +75,7 @@ class FileSender:
         settings = info["settings"]
         options = self._options
         name = self._file.name
-        is_one_id = options.get("dedup_id") and settings["dedup_window_ms"]
+        is_one_id = "dedup_id" in options
         if self._count > 1 and (is_one_id or ("key" in options and "unique" in options)):
             flag = "--dedup-id" if is_one_id else "--unique"
             raise UsageError(
