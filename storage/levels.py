@@ -134,6 +134,14 @@ SCHEDULE_DEDUP_LEVEL = 13
 """Each run of a schedule has its own dedup id, and a duplicate counts as skipped (`storage.rules.schedules`)."""
 SELECTIVE_REDRIVE_LEVEL = 13
 """A redrive can leave ordinary messages alone, and count the messages that it skips (`storage.rules.redrive`)."""
+DEFAULT_DEDUP_LEVEL = 13
+"""A queue without a window remembers dedup ids for five minutes, and no queue forgets one sooner to make room."""
+
+REPLACEMENTS_LEVEL = 13
+"""A message that a transaction sends is no duplicate of one that it has removed (`storage.rules.dedup`)."""
+
+NEEDED_QUEUES_LEVEL = 13
+"""A subscription can refuse publishes while its queue is missing (`storage.rules.publish`)."""
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

@@ -42,6 +42,9 @@ or schedules. Bounds the size of a response. The first item is returned whatever
 CHUNK_MESSAGES_MAX = 256
 """Maximum messages in a chunk. Receiving or acking one of them scans and rewrites the whole record."""
 
+DEDUP_DEFAULT_MS = 5 * 60 * 1000
+"""The deduplication window of a queue that sets none, as in SQS. `dedup_max` evicts no id that is younger."""
+
 DEDUP_FORGET_MAX = 2
 """Maximum deduplication records evicted for each new one. After `dedup_max` is lowered, the excess shrinks
 gradually.

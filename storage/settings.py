@@ -15,6 +15,7 @@ from msgspec import Meta
 
 from trimaran.storage.levels import (
     COUNT_ONLY_READY_LEVEL,
+    DEFAULT_DEDUP_LEVEL,
     LEVEL_MAX,
     LEVEL_MIN,
     MESSAGE_AGE_LEVEL,
@@ -182,14 +183,14 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
         int,
         Setting("Window", Section.DEDUPLICATION, LEVEL_MIN, (0, 14 * DAY_MS)),
         Meta(
-            description="How long dedup ids are remembered, even after their messages are removed. With 0, "
-            "deduplication is off."
+            description="How long dedup ids are remembered, even after their messages are removed. 0 stands for "
+            "five minutes."
         ),
     ] = 0
     dedup_max: Annotated[
         int,
         Setting("Maximum ids", Section.DEDUPLICATION, LEVEL_MIN, (1, 10_000_000)),
-        Meta(description="The maximum number of dedup ids that are remembered."),
+        Meta(description="The number of dedup ids beyond which those older than five minutes are forgotten early."),
     ] = 100_000
     dedup_by: Annotated[
         Literal["id", "content", "required_id"],
@@ -373,7 +374,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     @property
     def accepts_plain_messages(self) -> bool:
         """Whether messages without options can be added without checks for a group, a dedup id or duplicates."""
-        return not (self.fifo or self.dedup_window_ms or self.dedup_by == "required_id")
+        return not (self.fifo or self.dedup_window_ms or self.dedup_by != "id")
 
     @property
     def delivers_immediately(self) -> bool:
@@ -415,6 +416,8 @@ def part_defaults(name: str) -> dict[str, Any]:
 def level_required(settings: QueueSettings) -> int:
     """Return the lowest level that has every setting that differs from its default."""
     levels = [field.declared.level for name, field in _ADDED.items() if getattr(settings, name) != field.default]
+    if settings.dedup_by != "id" and not settings.dedup_window_ms:
+        levels.append(DEFAULT_DEDUP_LEVEL)
     return max([LEVEL_MIN if settings.retention_ms else UNLIMITED_RETENTION_LEVEL, *levels])
 
 
@@ -486,9 +489,6 @@ def contradiction(queue: str, settings: QueueSettings) -> tuple[str, str, str] |
     if settings.ageing_ms and settings.groups:
         remedy = "Omit ageing_ms, or do not use fifo, fair, group_concurrency_max and group_rate."
         return "ageing_ms", "a queue that delivers by group has no priorities to age", remedy
-    if settings.dedup_by != "id" and not settings.dedup_window_ms:
-        remedy = "Set dedup_window_ms as well: 300000 is five minutes."
-        return "dedup_by", "deduplication is off because dedup_window_ms is 0", remedy
     return None
 
 

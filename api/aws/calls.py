@@ -163,6 +163,7 @@ _NON_SQS_REFUSALS = (
     refusals.MEMBERS_NOT_READY,
     refusals.NOT_A_DEAD_LETTER,
     refusals.RETRY_FORBIDDEN,
+    refusals.SUBSCRIBED_QUEUE_MISSING,
     *(refusals.PUSH_TARGET_NOT_FOUND, refusals.PUSH_TARGET_CHANGED, refusals.MANAGED_BY_SNS),
     refusals.WORKFLOW_NOT_FOUND,
     refusals.WORKFLOW_EXISTS,

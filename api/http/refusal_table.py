@@ -179,6 +179,11 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "Give your subscription another name, or use a key that manages the topic.",
     ),
     refusals.SUBSCRIPTION_CHANGED: (409, "The subscription was changed concurrently", "GET it, and retry the update."),
+    refusals.SUBSCRIBED_QUEUE_MISSING: (
+        409,
+        "A subscribed queue was deleted",
+        "Create the queue again, or delete its subscription: trimaran topics unsubscribe TOPIC SUBSCRIPTION.",
+    ),
     refusals.LABELS_LIMIT: (
         413,
         "A topic's labels are too large",

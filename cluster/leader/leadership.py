@@ -562,4 +562,4 @@ def _has_per_message_cost(store: Store, name: str) -> bool:
     if queue is None:
         return False
     settings = queue.settings
-    return settings.overflow != "reject" or (settings.dedup_window_ms > 0 and settings.dedup_by == "content")
+    return settings.overflow != "reject" or settings.dedup_by == "content"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage.instants import Instant
+from trimaran.storage.levels import LEVEL_MIN, NEEDED_QUEUES_LEVEL
 from trimaran.storage.limits import DEDUP_BYTES_MAX, fits
 from trimaran.storage.operations.command import Command
 from trimaran.storage.operations.traits import QueueLayout, Scope, send_traits
@@ -59,6 +60,16 @@ class Publish(Command["Published"], frozen=True, tag=19):
     returns it for duplicates.
     """
     sender: str = ""
+    skips_missing_queues: bool = False
+    """Whether to succeed even if a subscription needs a queue that is missing, as SNS does."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return max(super().level_required_by_values, NEEDED_QUEUES_LEVEL if self.skips_missing_queues else LEVEL_MIN)
+
+    def without_optional_values(self) -> Publish:
+        plain = super().without_optional_values()
+        return msgspec.structs.replace(plain, skips_missing_queues=False) if self.skips_missing_queues else plain
 
     @property
     def is_valid(self) -> bool:

@@ -7,6 +7,7 @@ from typing import Literal
 import msgspec
 
 from trimaran.storage.instants import Instant
+from trimaran.storage.levels import LEVEL_MIN, NEEDED_QUEUES_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ROUTING_CHARACTERS_MAX, fits
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
@@ -75,6 +76,15 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
     """Whether a running program declares it (`storage.records.owners`)."""
     patterns: list[str] = []
     """The queue of the subscription that it replaces must match one of these; if empty, any queue."""
+    needs_queue: bool = False
+    """Whether to refuse matching publishes while the queue is missing. It does not apply to a temporary queue."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return NEEDED_QUEUES_LEVEL if self.needs_queue else LEVEL_MIN
+
+    def without_optional_values(self) -> PutSubscription:
+        return msgspec.structs.replace(self, needs_queue=False) if self.needs_queue else self
 
     @property
     def is_valid(self) -> bool:

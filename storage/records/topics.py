@@ -51,6 +51,12 @@ class Subscription(msgspec.Struct, array_like=True, frozen=True):
     """The queue for messages that `queue` cannot accept; empty if there is none."""
 
 
+class StrictSubscription(Subscription, frozen=True):
+    """A subscription that refuses matching publishes while its queue is missing. Stored from level 13 on."""
+
+    needs_queue: bool = False
+
+
 class Placed(msgspec.Struct, array_like=True, frozen=True):
     """Messages `first` … `first + count - 1` of a publish have ids from `message_id` on in a queue."""
 
@@ -117,4 +123,5 @@ decode_signing_key = msgspec.msgpack.Decoder(SigningKey).decode
 decode_original = msgspec.msgpack.Decoder(Original).decode
 decode_topic = msgspec.msgpack.Decoder(Topic).decode
 decode_subscription = msgspec.msgpack.Decoder(Subscription).decode
+decode_strict_subscription = msgspec.msgpack.Decoder(StrictSubscription).decode
 decode_routes = msgspec.msgpack.Decoder(Routes).decode

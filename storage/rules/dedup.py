@@ -2,6 +2,9 @@
 
 A message is a duplicate if its dedup id was seen within the queue's window. A *unique* message is also a duplicate if a
 message with the same key is ready, delayed or leased.
+
+A transaction that removes a message may send it again, for example corrected. The new message then takes over the dedup
+id. It would otherwise be discarded, and no copy would be left.
 """
 
 from __future__ import annotations
@@ -11,13 +14,19 @@ from hashlib import blake2b, sha256
 
 from trimaran.storage import keys, records
 from trimaran.storage.block import unchecked_body
-from trimaran.storage.limits import DEDUP_FORGET_MAX, ID_END, UNIQUE_CHECKS_MAX
+from trimaran.storage.levels import DEFAULT_DEDUP_LEVEL
+from trimaran.storage.limits import DEDUP_DEFAULT_MS, DEDUP_FORGET_MAX, ID_END, UNIQUE_CHECKS_MAX
 from trimaran.storage.lookup import find_migration
 from trimaran.storage.options import Options
 from trimaran.storage.records import DEAD, Dedup, Queue
 from trimaran.storage.rules.batches import Batch, BatchPart, ParsedBlock
 from trimaran.storage.work import identifiers
 from trimaran.storage.work.unit_of_work import UnitOfWork
+
+
+def default_window_ms(work: UnitOfWork) -> int:
+    """Return the window of a queue that sets none."""
+    return DEDUP_DEFAULT_MS if work.level >= DEFAULT_DEDUP_LEVEL else 0
 
 
 def parts_of(
@@ -65,6 +74,8 @@ def _find(work: UnitOfWork, queue: Queue, dedup: bytes, known_ms: int) -> tuple[
     found = identifiers.get(work.state, keys.dedup_key(queue.number, dedup))
     known = None if found is None else records.decode_dedup(found)
     if known is None or known.until_ms <= work.now_ms:
+        return None
+    if work.removed is not None and (queue.name, known.message_id) in work.removed:
         return None
     return known.message_id, known.until_ms - known_ms
 
@@ -114,17 +125,21 @@ def _format_2_content_id(queue: Queue, options: Options, block: ParsedBlock, pos
 
 
 def remember(work: UnitOfWork, queue: Queue, dedup: bytes, message_id: int, known_ms: int) -> None:
-    """Store a dedup id, and evict the oldest ones beyond `dedup_max`."""
+    """Store a dedup id, and evict the oldest ones beyond `dedup_max` that have lasted for the default window."""
     until_ms = work.now_ms + known_ms
     key = keys.dedup_key(queue.number, dedup)
     found = identifiers.get(work.state, key)
-    if found is not None:  # expired, but not yet deleted
+    if found is not None:  # replaced, or expired but not yet deleted
         expired = records.decode_dedup(found)
         _forget(work, queue, (expired.until_ms, expired.message_id), dedup)
     for _ in range(min(queue.dedups - queue.settings.dedup_max + 1, DEDUP_FORGET_MAX)):
         oldest = work.state.first(keys.dedup_age_prefix(queue.number))
         assert oldest is not None, "the count implies that a record exists"
-        _forget(work, queue, *keys.read_dedup_age(oldest[0]))
+        age, oldest_dedup = keys.read_dedup_age(oldest[0])
+        oldest_until_ms, _ = age
+        if work.level >= DEFAULT_DEDUP_LEVEL and until_ms - oldest_until_ms < min(known_ms, DEDUP_DEFAULT_MS):
+            break
+        _forget(work, queue, age, oldest_dedup)
     identifiers.add(work, key, records.encode(Dedup(message_id, until_ms)), known_ms)
     work.state.put(keys.dedup_age_key(queue.number, (until_ms, message_id), dedup), keys.PRESENT)
     queue.dedups += 1

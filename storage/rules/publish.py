@@ -3,7 +3,8 @@
 The bodies are stored in the log once, whatever the number of queues. A queue receives a message once, even if several
 of its subscriptions match. A publish is atomic: if one queue refuses, no queue receives anything. A subscription
 receives nothing if its queue is missing, or is fifo when the topic is not. If the subscription has a dead-letter queue,
-messages that its queue refuses or cannot receive go there instead.
+messages that its queue refuses or cannot receive go there instead. If it has none and needs its queue
+(`StrictSubscription`), the publish is refused.
 
 The leader determines which messages each subscription matches (`storage.filters.subscriptions`). If one of those
 subscriptions has changed since, the publish is refused and the leader routes it again. A fifo topic discards duplicates
@@ -35,16 +36,17 @@ from trimaran.storage.operations.refusals import (
     COPIES_LIMIT,
     GROUP_REQUIRED,
     MALFORMED,
+    SUBSCRIBED_QUEUE_MISSING,
     TARGETS_CHANGED,
     TOPIC_NOT_FOUND,
     Refused,
 )
 from trimaran.storage.options import Options
 from trimaran.storage.records import Placed, Queue, Routed, Routes, Subscription, Topic
-from trimaran.storage.rules import topic_dedup
+from trimaran.storage.rules import dedup, topic_dedup
 from trimaran.storage.rules.batches import PLAIN, Batch, EntryBlock, ParsedBlock, Source, batches_of, read_block
 from trimaran.storage.rules.send import place
-from trimaran.storage.rules.topics import find_subscription, is_compatible
+from trimaran.storage.rules.topics import find_subscription, is_compatible, needs_queue
 from trimaran.storage.rules.transactions import all_or_nothing
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -82,7 +84,9 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
 
     def deliver() -> list[Routed] | Refused:
         routed: list[Routed] = []
-        deliveries = _deliveries(work, topic, targets, forms, repeated)
+        deliveries = _deliveries(work, topic, targets, forms, repeated, strict=not operation.skips_missing_queues)
+        if isinstance(deliveries, Refused):
+            return deliveries
         if sum(delivery.wanted.bit_count() for delivery in deliveries) > PUBLISH_COPIES_MAX:
             return Refused(COPIES_LIMIT, PUBLISH_COPIES_MAX)
         if sum(len(list(_runs(batches, delivery.wanted))) for delivery in deliveries) > PUBLISH_RUNS_MAX:
@@ -181,16 +185,21 @@ class _Forms(NamedTuple):
         return self.known[limit, shift]
 
 
-def _deliveries(work: UnitOfWork, topic: Topic, targets: list[Target], forms: _Forms, repeated: int) -> list[_Delivery]:
+def _deliveries(
+    work: UnitOfWork, topic: Topic, targets: list[Target], forms: _Forms, repeated: int, *, strict: bool
+) -> list[_Delivery] | Refused:
     """List the deliveries of a publish, without the messages in the bitmap `repeated`.
 
-    If several subscriptions route a message to the same queue, only the first one delivers it.
+    If several subscriptions route a message to the same queue, only the first one delivers it. With `strict`, a
+    message that has nowhere to go because a needed queue is missing causes a refusal.
     """
     deliveries: list[_Delivery] = []
     taken: dict[str, int] = {}
     for target in targets:
         wanted = sum(((1 << count) - 1) << first for first, count in target.wanted) & ~repeated
         queue, fallback = (_eligible_queue(work, topic, name) for name in (target.queue, target.dead_letter_queue))
+        if queue is None and fallback is None and wanted and strict and needs_queue(work, topic, target.subscription):
+            return Refused(SUBSCRIBED_QUEUE_MISSING, detail=target.subscription, queue=target.queue)
         refused = wanted
         if queue is not None:
             wanted &= ~taken.get(queue.name, 0)
@@ -246,6 +255,9 @@ def _place(
     runs = _runs(batches, delivery.wanted)
     shifted = [Batch(run.first + shift, run.count, _options(topic, queue, run.options)) for run in runs]
     window_ms = TOPIC_DEDUP_MS if work.level < TOPIC_DEDUP_LEVEL and topic.fifo and not queue.settings.fifo else 0
+    # A fifo topic has compared the ids within its own scope. A queue compares them again only if it asks to.
+    if not topic.fifo or queue.settings.dedup_by != "id":
+        window_ms = dedup.default_window_ms(work)
     placement = place(work, queue, shifted, forms.block, Source(topic.name, topic.next_id - shift), window_ms)
     if isinstance(placement, Refused):
         position = placement.position - shift if placement.position else 0

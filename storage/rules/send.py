@@ -75,7 +75,7 @@ def send(work: UnitOfWork, operation: Send, bodies: EntryBlock) -> Sent | Refuse
         counted = tuple(operation.counted)
         block = msgspec.structs.replace(block, body_bytes=counted, largest=max(counted))
     batches = batches_of(operation.runs) if operation.runs else [Batch(0, count, PLAIN)]
-    placed = place(work, queue, batches, block, None, operation.dedup_window_ms)
+    placed = place(work, queue, batches, block, None, operation.dedup_window_ms or dedup.default_window_ms(work))
     if isinstance(placed, Refused):
         return placed
     activity.touch(work, queue)

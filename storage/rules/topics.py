@@ -39,6 +39,7 @@ from trimaran.storage.operations.topics import (
     TopicPut,
 )
 from trimaran.storage.records import Queue, Subscription, Topic
+from trimaran.storage.records.topics import StrictSubscription, decode_strict_subscription
 from trimaran.storage.roles import admits
 from trimaran.storage.rules.links import unlink
 from trimaran.storage.rules.queues import delete_queue
@@ -151,18 +152,33 @@ def put_subscription(work: UnitOfWork, operation: PutSubscription) -> Outcome:
         topic.version if old is None else old.version,
         operation.dead_letter_queue,
     )
+    is_needed = operation.needs_queue and queue is not None and not queue.settings.delete_unused_after_ms
     if new == old:
+        if is_needed != needs_queue(work, topic, new.name):
+            _store_subscription(work, topic, new, is_needed)
         return TopicPut(created=False, changed=False)
     topic.version = work.next_count()
     if old is None:
         topic.subscriptions += 1
     new = msgspec.structs.replace(new, version=topic.version)
-    work.state.put(keys.subscription_key(topic.number, new.name), records.encode(new))
+    _store_subscription(work, topic, new, is_needed)
     work.put_topic(topic)
     before = None if old is None else owners.of_subscription(old)
     resource = f"subscription:{topic.name}:{new.name}"
     owners.changed(work.state, resource, before, owners.of_subscription(new), by_program=operation.by_program)
     return TopicPut(created=old is None, changed=True)
+
+
+def _store_subscription(work: UnitOfWork, topic: Topic, subscription: Subscription, is_queue_needed: bool) -> None:
+    if is_queue_needed:
+        subscription = StrictSubscription(**msgspec.structs.asdict(subscription), needs_queue=True)
+    work.state.put(keys.subscription_key(topic.number, subscription.name), records.encode(subscription))
+
+
+def needs_queue(work: UnitOfWork, topic: Topic, name: str) -> bool:
+    """Whether the subscription called `name` refuses matching publishes while its queue is missing."""
+    found = work.state.get(keys.subscription_key(topic.number, name))
+    return found is not None and decode_strict_subscription(found).needs_queue
 
 
 def delete_subscription(work: UnitOfWork, operation: DeleteSubscription) -> Outcome:

@@ -9,6 +9,7 @@ import msgspec
 
 from trimaran.storage.base.key_index import KeyIndex
 from trimaran.storage.base.protocols import State
+from trimaran.storage.levels import REPLACEMENTS_LEVEL
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import MALFORMED, STALE_RECEIPT, Refused
 from trimaran.storage.operations.send import Send, Sent
@@ -113,4 +114,8 @@ def transact(
             outcomes.append(outcome)
         return Committed(outcomes)
 
-    return all_or_nothing(work, steps)
+    if sends and work.level >= REPLACEMENTS_LEVEL:
+        work.removed = set()
+    outcome = all_or_nothing(work, steps)
+    work.removed = None
+    return outcome

@@ -13,7 +13,7 @@ from trimaran.storage import keys
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.levels import LIFETIMES_LEVEL, WORK_WARNINGS_LEVEL
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
-from trimaran.storage.work import bitmaps, history, lifetimes, losses, splits, workflow_steps
+from trimaran.storage.work import bitmaps, history, lifetimes, losses, origins, splits, workflow_steps
 from trimaran.storage.work.interfaces import Work
 from trimaran.storage.work.segments import NO_MESSAGES, Tally, message_sizes, tally
 
@@ -107,6 +107,9 @@ class OpenChunk:
         if is_lost and self.work.level >= WORK_WARNINGS_LEVEL:
             losses.add(self.work.state, self.queue, segment.count, self.work.now_ms)
         self.queue.bytes -= sum(message_sizes(self.record, segment.first, segment.count))
+        if self.work.removed is not None and event != history.MOVED:
+            origin = origins.of_segment(self.work.state, self.queue, self.id, self.record, segment)
+            self.work.removed.update((origin.queue, origin.message_id + at) for at in range(segment.count))
         self.work.record_ended(self.queue, self.id + segment.first, segment.count)
         self.segments.remove(segment)
 

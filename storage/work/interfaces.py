@@ -29,6 +29,7 @@ class Work(Protocol):
     follows_steps: bool
     more_ready: set[str]
     ended: dict[str, list[range]]
+    removed: set[tuple[str, int]] | None
     timer_ms: float
     turns: dict[bytes, bytes]
     histories: dict[bytes, History]

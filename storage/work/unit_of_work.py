@@ -83,6 +83,8 @@ class UnitOfWork:
         """The queues in which messages became ready, or in which a lease limit may now allow a delivery."""
         self.ended: dict[str, list[range]] = {}
         """The ids of removed or dead-lettered messages, by queue. After a rollback, some of them may exist again."""
+        self.removed: set[tuple[str, int]] | None = None
+        """While a transaction runs, the messages that it has removed, by the queue and the id of their origin."""
         self.deleted: list[str] = []
         """Queues that were deleted."""
         self.timer_ms = inf

@@ -174,3 +174,13 @@ async def test_concurrent_permission_edits_all_take_effect(aws, monkeypatch):
     await asyncio.gather(*map(add, "abc"), aws.sns("RemovePermission", TopicArn=NEWS, Label="old"))
     policy = json.loads((await aws.sns("GetTopicAttributes", TopicArn=NEWS))["Attributes"]["Policy"])
     assert {each["Sid"] for each in policy["Statement"]} == {"__default_statement_ID", "a", "b", "c"}
+
+
+async def test_publish_succeeds_if_a_natively_subscribed_queue_is_deleted(aws: Aws):
+    arn = (await aws.sns("CreateTopic", Name="a"))["TopicArn"]
+    http = aws.sns.gateway.http
+    await http.put("/v1/queues/q", json={})
+    await http.put("/v1/topics/a/subscriptions/s", json={"queue": "q"})
+    await http.delete("/v1/queues/q")
+    assert (await http.post("/v1/topics/a/messages", json={"body": "x"})).status == 409
+    assert "MessageId" in await aws.sns("Publish", TopicArn=arn, Message="x")

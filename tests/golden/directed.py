@@ -89,6 +89,14 @@ class Writer:
     def send(self, queue: str, count: int = 1, **options) -> None:
         self.do(Send(queue, count, [Run(count, Options(**options))]))
 
+    def replace_first(self, queue: str, **options) -> None:
+        """Receive the first message of a queue. Then ack it and send another one, in one transaction."""
+        self.do(Receive(queue, 1, 1000, 1))
+        block = encode_block([(b"replacement", b"")])
+        steps = [Ack(queue, [Claim(1, 1, 1)]), Send(queue, 1, [Run(1, Options(**options))])]
+        item = encode_item(1, 10 * len(self.script.payloads) + 1, Transaction(steps, [len(block)]), block)
+        self.script.payloads.append(encode_entry(self.now_ms, [item]))
+
     def after(self, pause_ms: int, steps_max: int = 100, times: int = 2) -> None:
         self.now_ms += pause_ms
         for _ in range(times):
@@ -128,6 +136,7 @@ def scripts() -> list[Script]:
     cases += (_senders,)
     cases += (_unlimited_retention,)
     cases += (_refused_and_repeated_runs, _selective_redrives)
+    cases += (_default_dedup_and_replacements, _needed_queues)
     return [case().script for case in cases]
 
 
@@ -870,6 +879,33 @@ def _key_edits() -> Writer:
     log.do(Keyed(b"k" * 16, b"f" * 16, edit(other, grants, [wide], "note", 0)))
     log.do(edit(other, trusts=[narrow]))
     log.do(access_keys.RevokeAccessKey(other), access_keys.RevokeAccessKey(admin))
+    return log
+
+
+def _default_dedup_and_replacements() -> Writer:
+    log = Writer("the default dedup window, and a transaction that replaces a message")
+    log.do(RaiseLevel(13))
+    log.queue("q", dedup_max=1)
+    log.queue("content", dedup_by="content")
+    for dedup_id in "aba":
+        log.send("q", dedup_id=dedup_id)
+        log.send("content")
+    log.replace_first("q", dedup_id="a")
+    log.send("q", dedup_id="a")
+    log.after(5 * MINUTE_MS)
+    log.send("q", dedup_id="a")
+    return log
+
+
+def _needed_queues() -> Writer:
+    log = Writer("a subscription that needs its queue")
+    log.do(RaiseLevel(13))
+    log.queue("q")
+    log.do(topics.PutTopic("t"), topics.PutSubscription("t", "s", "q"))
+    log.do(topics.PutSubscription("t", "s", "q", needs_queue=True), queues.DeleteQueue("q"))
+    version = records.decode_topic(log.stored(keys.topic_key("t"))).version
+    publish = Publish("t", 1, targets=[Target("s", version, [(0, 1)], "q")], version=version)
+    log.do(publish, msgspec.structs.replace(publish, skips_missing_queues=True))
     return log
 
 

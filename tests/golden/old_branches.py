@@ -111,8 +111,23 @@ def _early_values() -> Writer:
     return log
 
 
+def _early_dedup() -> Writer:
+    log = Writer("at level 12, a dedup id needs a window, is evicted early, and drops a replacement")
+    log.do(RaiseLevel(12))
+    log.queue("plain")
+    log.queue("q", dedup_window_ms=MINUTE_MS, dedup_max=1)
+    for dedup_id in "aba":
+        log.send("plain", dedup_id=dedup_id)
+        log.send("q", dedup_id=dedup_id)
+    log.queue("replaced", dedup_window_ms=MINUTE_MS)
+    log.send("replaced", dedup_id="a")
+    log.replace_first("replaced", dedup_id="a")
+    return log
+
+
 CASES = (_future_backup, _expired_dead_letter, _redriven_ttl, _copied_signing_key)
 CASES += (_subscription_queue_names, _early_operations, _early_values)
+CASES += (_early_dedup,)
 
 
 def record(script: logs.Script) -> logs.Log:

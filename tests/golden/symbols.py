@@ -104,6 +104,7 @@ STORED = {
     "record: activity": records.Activity,
     "record: losses": records.queues.Losses,
     "record: chunk": records.Chunk,
+    "record: strict subscription": records.topics.StrictSubscription,
     "record: chunk with sender": records.messages.ChunkWithSender,
     "record: consumer filter": records.ConsumerFilter,
     "record: dedup": records.Dedup,

@@ -99,7 +99,9 @@ def test_equal_hashes_change_no_result(monkeypatch):
     monkeypatch.setattr(key_index, "hash", lambda key: 0, raising=False)
     monkeypatch.setattr(identifiers, "APPENDED_IDS_MAX", 6)
     shard = with_queue(dedup_max=1)
-    assert (added_by(shard, *range(8)), added_by(shard, 7), len(identifiers_of(shard.store, b"u"))) == (16, 0, 1)
+    assert (added_by(shard, *range(8)), added_by(shard, 7)) == (16, 0)
+    shard.after(KEY_WINDOW_MS // 2)
+    assert (added_by(shard, *range(8, 12)), added_by(shard, 11), len(identifiers_of(shard.store, b"u"))) == (8, 0, 4)
     shard.after(KEY_WINDOW_MS)
     assert_none_left(shard)
 
@@ -116,6 +118,7 @@ def test_index_ignores_a_match_that_spans_two_slots(monkeypatch):
 def test_rollback_forgets_the_new_dedup_id_and_restores_the_evicted_one():
     shard = with_queue(dedup_max=1)
     shard.do(with_id(1), BLOCK)
+    shard.after(KEY_WINDOW_MS // 2)
     assert shard.do(Transaction([with_id(2), Ack("q", [claim(9)])], [len(BLOCK)]), BLOCK).code == STALE_RECEIPT
     assert shard.store.key_index.count == 1
     committed = shard.do(Transaction([with_id(1), with_id(2)], [len(BLOCK)] * 2), BLOCK * 2)

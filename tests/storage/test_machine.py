@@ -122,10 +122,11 @@ def test_lowered_dedup_max_evicts_ids_gradually(shard: Shard) -> None:
         sent = shard.do(Send("q", 1, [Run(1, Options(dedup_id=dedup_id))]), encode_block([(b"x", b"")]))
         return isinstance(sent, Sent) and not sent.count
 
-    settings = QueueSettings(dedup_window_ms=60_000, dedup_max=100)
+    settings = QueueSettings(dedup_window_ms=600_000, dedup_max=100)
     shard.do(PutQueue("q", settings))
     assert not any(known(str(number)) for number in range(10))
     shard.do(PutQueue("q", msgspec.structs.replace(settings, dedup_max=2)))
+    shard.after(300_000)
     assert not known("new")
     assert [known(str(number)) for number in range(2, 10)] == [True] * 8
 

@@ -41,7 +41,7 @@ ORDINARY = {
     "backoff": st.sampled_from([None, Backoff("fixed", 500, 500, 0), Backoff("exponential", 300, 1000, 0)]),
     "retention_ms": st.sampled_from([MINUTE_MS, 10 * MINUTE_MS]),
     "delay_ms": st.sampled_from([0, 0, 0, 700]),
-    "dedup_window_ms": st.sampled_from([0, 0, 1000, MINUTE_MS]),
+    "dedup_window_ms": st.sampled_from([0, 0, 1000, MINUTE_MS, 10 * MINUTE_MS]),
     "dedup_max": st.sampled_from([2, 100]),
     "dedup_scope": st.sampled_from(["queue", "group"]),
     "concurrency_max": st.sampled_from([0, 0, 3]),

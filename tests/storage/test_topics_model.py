@@ -9,6 +9,7 @@ import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
+from msgspec.structs import replace
 
 from tests.storage.harness import identifiers_of
 from tests.storage.model.comparison import TOPICS, ModelComparison, item
@@ -84,6 +85,7 @@ class Topics(ModelComparison):
             self.add(1, PutTopic(topic, topic == "t.fifo"), more=True)
             for name in ("s", "u", "v"):
                 subscription = PutSubscription(topic, name, data.draw(st.sampled_from(queues)), data.draw(PATTERNS))
+                subscription = replace(subscription, needs_queue=self.model.level >= 13 and name != "v")
                 self.add(1, subscription, more=True)
         self.propose()
 
@@ -93,6 +95,7 @@ class Topics(ModelComparison):
         keys = ROUTING_KEYS[: len(bodies)] if keyed else []
         second = [(b"e" + body, properties) for body, properties in bodies] if enveloped else []
         operation = Publish(topic, len(bodies), keys, send.runs, enveloped)
+        operation = replace(operation, skips_missing_queues=enveloped and self.model.level >= 13)
         self.publish(operation, bodies + second, more=more)
 
     @rule(topic=st.sampled_from(TOPICS), bodies=st.lists(BODIES, min_size=1, max_size=4), more=MORE)
@@ -104,6 +107,7 @@ class Topics(ModelComparison):
         queue = data.draw(st.sampled_from([*(PLAIN if topic == "t" else FIFO), "none"]))
         spare, early = data.draw(st.sampled_from(["", "", "dead", "dead.fifo", "none"])), data.draw(st.booleans())
         wanted = PutSubscription(topic, name, queue, pattern, wants, "attributes", enveloped, -1, spare, early)
+        wanted = replace(wanted, needs_queue=self.model.level >= 13 and data.draw(st.booleans()))
         self.add(1, wanted, more=True)
 
     @rule(topic=st.sampled_from(TOPICS), name=NAMES, runs=RUNS)

@@ -175,7 +175,9 @@ def _operation(
         properties = Properties(system=system | trace_in(values), signature_version=version, variants=message.variants)
         enveloped.append((_encode_notification(arn, message_id, message), encode_properties(properties)))
     block = encode_block(raw + enveloped)
-    return PublishAll(topic, len(messages), runs=[] if plain else runs, enveloped=True), block
+    return PublishAll(
+        topic, len(messages), runs=[] if plain else runs, enveloped=True, skips_missing_queues=True
+    ), block
 
 
 def _encode_notification(arn: str, message_id: str, message: TopicMessage) -> bytes:

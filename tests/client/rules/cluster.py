@@ -237,6 +237,8 @@ class Cluster:
                 return self._remember(call, sent)
             case "send" | "publish":
                 return {"messages": [{"queues": [{"queue": "q"}]}]}
+            case "transactions":
+                return {"sends": [{"messages": [{"message_id": next(self._message_ids)}]} for _ in call.body["sends"]]}
             case "ack" | "nack" | "extend":
                 return results(*[f"{call.kind}ed"] * len(call.body["receipts"])).body
             case "p" | "q":

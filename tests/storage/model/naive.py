@@ -93,6 +93,7 @@ class Naive:
         self.restores = Restores(self)
         self.access_keys = AccessKeys(self, access_keys_max)
         self.sender = ""
+        self.removed: set[tuple[str, int]] | None = None
 
     # --- dispatch ---
 
@@ -152,7 +153,9 @@ class Naive:
             case SetOwner():
                 return self.owners.set(operation)
             case Transaction():
-                return self.transact(operation, bodies)
+                self.removed = set() if self.level >= 13 else None
+                outcome, self.removed = self.transact(operation, bodies), None
+                return outcome
             case PutSchedule() | DeleteSchedule() | PauseSchedule() | FireSchedule():
                 return self.schedules.do(operation, bodies)
             case PutQuota() | DeleteQuota():
@@ -537,7 +540,7 @@ class Naive:
         moved = Message(destination.next_id, message.content, self.now_ms, kept, due_ms=due_ms, dead=dead)
         self.lifetimes.moved(queue, message, moved)
         if self.level >= 10:
-            moved.origin = message.origin_in(next(name for name, each in self.queues.items() if each is queue))
+            moved.origin = message.origin_in(self.name_of(queue))
         moved.topic, moved.publish_id = message.topic, message.publish_id
         moved.traceback, moved.sender = message.traceback, message.sender
         moved.rank = rank(destination.settings, kept.priority, self.now_ms)
@@ -559,10 +562,16 @@ class Naive:
             if queue.losses and self.losses_are_over(queue):
                 queue.losses.clear()
             queue.losses.append((queue.counts.acked, self.now_ms))
+        if self.removed is not None and what != "moved":
+            origin = message.origin_in(self.name_of(queue))
+            self.removed.add((origin.queue, origin.message_id))
         queue.messages.remove(message)
         queue.ended[message.message_id] = (what, self.now_ms, why)
         queue.had_key[message.message_id] = message.options.key
         self.touched(queue, message)
+
+    def name_of(self, queue: Queue) -> str:
+        return next(name for name, each in self.queues.items() if each is queue)
 
     def touched(self, queue: Queue, message: Message) -> None:
         if message.grouped:

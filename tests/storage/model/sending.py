@@ -17,13 +17,14 @@ if TYPE_CHECKING:
     from tests.storage.model.naive import Naive
 
 UNIQUE_CHECKS_MAX = 2
+FIVE_MINUTES_MS = 300_000
 
 
 class Sending:
     def __init__(self, naive: Naive) -> None:
         self._naive = naive
 
-    def send(self, queue: Queue, operation: Send, bodies: list[Body]) -> Outcome:
+    def send(self, queue: Queue, operation: Send, bodies: list[Body], is_deduplicated: bool = False) -> Outcome:
         options = [run.options for run in operation.runs for _ in range(run.count)] or [Options()] * operation.count
         counted = operation.counted or [len(body) for body, _ in bodies]
         if not bodies or {len(bodies), len(options), len(counted)} != {operation.count}:
@@ -39,7 +40,8 @@ class Sending:
                 return Refused(refusals.DEDUP_ID_REQUIRED, 0, position)
             if settings.groups and option.priority:
                 return Refused(refusals.PRIORITY_NOT_ALLOWED, 0, position)
-        queue.lent_window_ms = operation.dedup_window_ms
+        has_default = self._naive.level >= 13 and not (is_deduplicated and settings.dedup_by == "id")
+        queue.lent_window_ms = operation.dedup_window_ms or (FIVE_MINUTES_MS if has_default else 0)
         originals = self.originals(queue, options, bodies)
         new = [content for content, original in zip(bodies, originals, strict=True) if original is None]
         limited = [option for option, original in zip(options, originals, strict=True) if original is None]
@@ -82,13 +84,17 @@ class Sending:
             known = queue.dedups.get(dedup) if dedup is not None else None
             if dedup is not None and dedup in seen:
                 found.append((-1 - seen[dedup], self._naive.now_ms))
-            elif known is not None and known[1] > self._naive.now_ms:
+            elif known is not None and known[1] > self._naive.now_ms and not self.is_replaced(queue, known[0]):
                 found.append((known[0], known[1] - queue.dedup_window_ms))
             else:
                 found.append(self.live(queue, option.key, options[:position], found) if option.unique else None)
                 if dedup is not None and found[-1] is None:
                     seen[dedup] = position
         return found
+
+    def is_replaced(self, queue: Queue, message_id: int) -> bool:
+        """Whether the running transaction has removed the message that was sent to this queue with this id."""
+        return (self._naive.name_of(queue), message_id) in (self._naive.removed or ())
 
     def live(
         self, queue: Queue, key: str, before: list[Options], found: list[tuple[int, int] | None]
@@ -155,7 +161,10 @@ class Sending:
         if dedup is not None:
             queue.dedups.pop(dedup, None)
             for _ in range(min(len(queue.dedups) - settings.dedup_max + 1, 2)):
-                del queue.dedups[next(iter(queue.dedups))]
+                oldest = min(queue.dedups, key=lambda each: queue.dedups[each][::-1])
+                sent_ms = queue.dedups[oldest][1] - queue.dedup_window_ms
+                if self._naive.level < 13 or sent_ms + min(FIVE_MINUTES_MS, queue.dedup_window_ms) <= now_ms:
+                    del queue.dedups[oldest]
             queue.dedups[dedup] = (message.message_id, now_ms + queue.dedup_window_ms)
         return message.message_id
 

@@ -32,6 +32,7 @@ class Topic:
     created_ms: int
     next_id: int = 1
     subscriptions: dict[str, PutSubscription] = field(default_factory=dict)
+    needs_queue: dict[str, bool] = field(default_factory=dict)
     labels: dict[str, str] = field(default_factory=dict)
     versions: dict[str, int] = field(default_factory=dict)
     """The versions of the subscriptions, as the rules report them."""
@@ -108,8 +109,10 @@ class Topics:
                 if operation.instead_of != -1 and operation.instead_of != topic.versions.get(operation.name, 0):
                     return Refused(refusals.SUBSCRIPTION_CHANGED)
                 new = topic.subscriptions[operation.name] = msgspec.structs.replace(
-                    operation, instead_of=-1, early=False, by_program=False, patterns=[]
+                    operation, instead_of=-1, early=False, by_program=False, patterns=[], needs_queue=False
                 )
+                is_lasting = queue is not None and not queue.settings.delete_unused_after_ms
+                topic.needs_queue[operation.name] = operation.needs_queue and is_lasting
                 return TopicPut(old is None, old != new)
             case Publish():
                 return self.publish(topic, operation, bodies)
@@ -124,6 +127,22 @@ class Topics:
             if topic.fifo and not params.group:
                 return Refused(refusals.GROUP_REQUIRED, 0, position)
         originals, repeats = self.repeats(topic, operation, requests)
+        matches = {
+            name: [
+                position
+                for position in range(count)
+                if position not in repeats
+                and fits(subscription.pattern.split("."), keys[position].split(".") if keys[position] else [])
+                and (not subscription.filter or b"\xa1x" in bodies[position][1])
+            ]
+            for name, subscription in topic.subscriptions.items()
+        }
+        for name, subscription in sorted(topic.subscriptions.items()):
+            has_queue = any(
+                self.destination(topic, each) for each in (subscription.queue, subscription.dead_letter_queue)
+            )
+            if matches[name] and topic.needs_queue.get(name) and not (has_queue or operation.skips_missing_queues):
+                return Refused(refusals.SUBSCRIBED_QUEUE_MISSING, detail=name, queue=subscription.queue)
         before, seen, routed = copy.deepcopy(self.model.queues), dict(self.model.registrations.known), []
         served: set[tuple[str, int]] = set()
         for name, subscription in sorted(topic.subscriptions.items()):
@@ -133,14 +152,7 @@ class Topics:
                 self.destination(topic, each) for each in (subscription.queue, subscription.dead_letter_queue)
             )
             form = forms[subscription.enveloped]
-            wanted = [
-                position
-                for position in range(count)
-                if position not in repeats
-                and fits(subscription.pattern.split("."), keys[position].split(".") if keys[position] else [])
-                and (not subscription.filter or b"\xa1x" in bodies[position][1])
-                and (queue is None or (subscription.queue, position) not in served)
-            ]
+            wanted = [each for each in matches[name] if queue is None or (subscription.queue, each) not in served]
             refused = wanted if queue is None else []
             if queue is not None:
                 served |= {(subscription.queue, position) for position in wanted}
@@ -213,7 +225,7 @@ class Topics:
             window_ms = TOPIC_DEDUP_MS if self.model.level < 8 else 0
         first_id = queue.next_id
         send = Send("", len(mine), [Run(1, params) for params in wanted], [], window_ms)
-        outcome = self.model.sending.send(queue, send, [form[position] for position in mine])
+        outcome = self.model.sending.send(queue, send, [form[position] for position in mine], topic.fifo)
         if isinstance(outcome, Refused):
             return msgspec.structs.replace(
                 outcome, position=0 if outcome.code == refusals.QUEUE_FULL else mine[outcome.position]

@@ -80,7 +80,7 @@ class FileSender:
             flag = "--dedup-id" if is_one_id else "--unique"
             raise UsageError(
                 f"{flag} would make every line of {name} a duplicate of the first. Nothing was sent. "
-                "Omit it; to skip repeated lines, give the queue dedup_by=content and a dedup_window_ms"
+                "Omit it; to skip repeated lines, give the queue dedup_by=content"
             )
         limit = settings["body_bytes_max"]
         too_large = (line for line in self._file if len(line.body) > limit)

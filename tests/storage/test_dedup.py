@@ -1,0 +1,130 @@
+"""Dedup ids in queues without a window, and messages that a transaction replaces. The naive model runs alongside."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.storage.test_topics_model import Topics
+from trimaran.storage.operations.publish import Publish
+from trimaran.storage.operations.queues import DeleteQueue, PutQueue
+from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.settle import Ack, Claim, Nack
+from trimaran.storage.operations.topics import PutSubscription, PutTopic
+from trimaran.storage.operations.transactions import Transaction
+from trimaran.storage.options import Options, Run
+from trimaran.storage.settings import MINUTE_MS, QueueSettings
+
+
+class Life(Topics):
+    def queue(self, name, **settings):
+        self.add(1, PutQueue(name, QueueSettings(**settings)))
+
+    def send(self, queue, body, **options):
+        self.add(1, Send(queue, 1, [Run(1, Options(**options))]), [(body, b"")])
+
+    def receive(self, queue):
+        self.tokens += 1
+        self.add(1, Receive(queue, 1, 1000, self.tokens))
+        (message,) = [each for each in self.model.queues[queue].messages if each.token == self.tokens]
+        return [Claim(self.tokens, message.message_id, 1)]
+
+    def replace(self, ack, queue, bodies, **options):
+        sends = [Send(queue, 1, [Run(1, Options(**options))]) for _ in bodies]
+        self.add(1, Transaction([ack, *sends]), [(body, b"") for body in bodies])
+
+    def bodies(self, queue):
+        return [message.content[0] for message in self.model.queues[queue].messages]
+
+
+@pytest.fixture
+def life(request):
+    life = Life()
+    life.prepare(queues_max=5, level=getattr(request, "param", 13))
+    yield life
+    life.teardown()
+
+
+@pytest.mark.parametrize(("life", "kept"), [(12, [b"0", b"1", b"2"]), (13, [b"0", b"2"])], indirect=["life"])
+@pytest.mark.parametrize("fifo", [False, True])
+@pytest.mark.parametrize("is_published", [False, True])
+def test_dedup_id_counts_for_five_minutes_without_a_window(life, kept, fifo, is_published):
+    life.queue("q", fifo=fifo)
+    life.add(1, PutTopic("t"))
+    life.add(1, PutSubscription("t", "s", "q"))
+    for number, pause_ms in enumerate((0, 5 * MINUTE_MS - 1, 1)):
+        life.run_all_timers(pause_ms, 3)
+        if is_published and not fifo:
+            life.publish(Publish("t", 1, runs=[Run(1, Options(dedup_id="x"))]), [(b"%d" % number, b"")])
+        else:
+            life.send("q", b"%d" % number, dedup_id="x", group="g")
+    assert life.bodies("q") == kept
+
+
+def test_dedup_by_content_needs_no_window(life):
+    life.queue("q", dedup_by="content")
+    for body in (b"a", b"b", b"a"):
+        life.add(1, Send("q", 1), [(body, b"")])
+    assert life.bodies("q") == [b"a", b"b"]
+
+
+def test_dedup_of_a_fifo_topic_is_not_repeated_by_a_queue_without_a_window(life):
+    life.queue("q")
+    for topic in "ab":
+        life.add(1, PutTopic(topic, fifo=True))
+        life.add(1, PutSubscription(topic, "s", "q"))
+        life.publish(Publish(topic, 1, runs=[Run(1, Options(group="g", dedup_id="x"))]), [(topic.encode(), b"")])
+    assert life.bodies("q") == [b"a", b"b"]
+
+
+def test_dedup_max_forgets_only_ids_older_than_five_minutes(life):
+    life.queue("q", dedup_window_ms=60 * MINUTE_MS, dedup_max=2)
+    for name in "abca":
+        life.send("q", name.encode(), dedup_id=name)
+    life.run_all_timers(5 * MINUTE_MS, 3)
+    for name in "dca":
+        life.send("q", name.encode(), dedup_id=name)
+    assert life.bodies("q") == [b"a", b"b", b"c", b"d", b"a"]
+
+
+@pytest.mark.parametrize(
+    ("settings", "options"),
+    [({}, {"dedup_id": "x"}), ({"dedup_by": "content"}, {}), ({}, {"key": "k", "unique": True})],
+    ids=["id", "content", "unique"],
+)
+@pytest.mark.parametrize("route", ["direct", "dead letter", "second dead-letter queue", "late ack"])
+def test_transaction_stores_the_replacement_of_the_message_that_it_acks(life, settings, options, route):
+    life.queue("last")
+    life.queue("dead", dead_letter_queue="last")
+    life.queue("q", dead_letter_queue="dead", attempts_max=1, **settings)
+    life.send("q", b"row", **options)
+    for _ in range(2):  # a replacement can be replaced too
+        queue = "q"
+        claims = life.receive(queue)
+        for target in {"dead letter": ["dead"], "second dead-letter queue": ["dead", "last"]}.get(route, []):
+            life.add(1, Nack(queue, claims, give_up=True))
+            queue, claims = target, life.receive(target)
+        if route == "late ack":
+            life.run_all_timers(1000, 3)
+        life.replace(Ack(queue, claims, late=True), "q", [b"row", b"row"], **options)
+        life.send("q", b"row", **options)
+        assert [life.bodies(name) for name in ("q", "dead", "last")] == [[b"row"], [], []]
+
+
+def test_transaction_acks_a_repeated_input_whose_output_is_a_duplicate(life):
+    life.queue("in")
+    life.queue("out")
+    for _ in range(3):
+        life.send("in", b"order")
+        life.replace(Ack("in", life.receive("in")), "out", [b"mail"], dedup_id="x")
+    assert (life.bodies("in"), life.bodies("out")) == ([], [b"mail"])
+
+
+def test_transaction_that_is_refused_leaves_the_original_a_duplicate(life):
+    life.queue("q")
+    life.queue("gone")
+    life.add(1, DeleteQueue("gone"))
+    life.send("q", b"a", dedup_id="x")
+    life.replace(Ack("q", life.receive("q")), "gone", [b"b"])
+    life.send("q", b"c", dedup_id="x")
+    assert life.bodies("q") == [b"a"]
