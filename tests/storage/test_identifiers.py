@@ -102,7 +102,8 @@ def test_equal_hashes_change_no_result(monkeypatch):
     assert (added_by(shard, *range(8)), added_by(shard, 7)) == (16, 0)
     shard.after(KEY_WINDOW_MS // 2)
     assert (added_by(shard, *range(8, 12)), added_by(shard, 11), len(identifiers_of(shard.store, b"u"))) == (8, 0, 4)
-    shard.after(KEY_WINDOW_MS)
+    for _ in range(2):
+        shard.after(KEY_WINDOW_MS // 2)
     assert_none_left(shard)
 
 

@@ -6,7 +6,18 @@ import openapiTS, { astToString } from "openapi-typescript";
 import { format, resolveConfig } from "prettier";
 
 const REQUESTS = ["Message", "Nack", "Receive", "SendsIn"];
-const RESPONSES = ["Committed", "Delivered", "End", "Problem", "Published", "Queue", "Received", "Results", "Sent", "TemporaryKey"];
+const RESPONSES = [
+  "Committed",
+  "Delivered",
+  "End",
+  "Problem",
+  "Published",
+  "Queue",
+  "Received",
+  "Results",
+  "Sent",
+  "TemporaryKey",
+];
 
 const { openapi, info, components } = await json(process.stdin);
 const names = new Set([...REQUESTS, ...RESPONSES]);

@@ -10,6 +10,12 @@ export interface components {
       max_ms?: number;
       jitter_percent?: number;
     };
+    Committed: {
+      acked: number;
+      nacked: number;
+      extended: number;
+      sends: components["schemas"]["Sends"][];
+    };
     Counts: {
       sent: number;
       delivered: number;
@@ -198,6 +204,10 @@ export interface components {
       queues: components["schemas"]["Placed"][];
       duplicate?: boolean;
     };
+    Sends: {
+      queue: string;
+      messages: components["schemas"]["SentMessage"][];
+    };
     SendsIn: {
       queue: string;
       messages: components["schemas"]["Message"][];
@@ -271,6 +281,7 @@ export type MessageIn = components["schemas"]["Message"];
 export type NackIn = components["schemas"]["Nack"];
 export type ReceiveIn = components["schemas"]["Receive"];
 export type SendsIn = components["schemas"]["SendsIn"];
+export type CommittedOut = components["schemas"]["Committed"];
 export type DeliveredOut = components["schemas"]["Delivered"];
 export type EndOut = components["schemas"]["End"];
 export type ProblemOut = components["schemas"]["Problem"];
