@@ -16,7 +16,15 @@ from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.shards import tasks
 from trimaran.cluster.shards.errors import ChangeError
 from trimaran.cluster.shards.requests import TIMEOUT_MS, ask, put_map, read_names
-from trimaran.storage.operations.shards.operations import BeginSplit, CleanUpSplit, EndSplit, Fence, GetPlacement
+from trimaran.storage.levels import USED_IDS_LEVEL
+from trimaran.storage.operations.shards.operations import (
+    BeginSplit,
+    CleanUpSplit,
+    EndSplit,
+    Fence,
+    GetPlacement,
+    GetUsedIds,
+)
 from trimaran.storage.records.shards import Change, Founding, Placement, ShardMap, Split
 
 POLL_S = 0.005
@@ -110,13 +118,21 @@ class ChangeRunner:
             raise ChangeError("node_unavailable", detail, "Nothing was moved. Check those nodes, and try again.")
         return Founding(change.number, index, len(shard_map.steps) + 1, stores, self._addresses(change))
 
+    async def _used_ids(self, shard: int) -> int:
+        """Return how many message ids the deleted queues of a shard have used. Below level 13, it records none."""
+        levels = [each.level for each in self._router.client_of(shard).reports().values()]
+        if levels and max(levels) < USED_IDS_LEVEL:
+            return 0
+        return (await ask(self._router, shard, GetUsedIds())).count
+
     async def _end_split(self, shard_map: ShardMap, change: Change) -> None:
         router = self._router
         task = change.task
         shards = [task.target, task.shard] if change.phase == "decided" else [task.shard]
         # The parent comes last, so it deletes nothing before the new shard has committed an entry.
         for shard in shards:
-            await ask(router, shard, EndSplit(change.number, shard, shard_map.steps))
+            used_ids = await self._used_ids(task.shard) if task.kind == "assign" and shard != task.shard else 0
+            await ask(router, shard, EndSplit(change.number, shard, shard_map.steps, used_ids))
         await self._remove(change, change.added)
         for shard in shards:
             placement = (await ask(router, shard, CleanUpSplit())).placement

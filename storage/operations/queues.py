@@ -178,7 +178,7 @@ class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=32):
     counts: Counts = msgspec.field(default_factory=Counts)
     """Counters of message events since the queue was created."""
     last_id: int = 0
-    """The id of the last message that was sent or moved here. Ids count up from 1."""
+    """The id before that of the next message. Ids count up from 1, or from those of a deleted queue of this name."""
 
 
 class QueueList(msgspec.Struct, array_like=True, frozen=True, tag=33):

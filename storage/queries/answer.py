@@ -18,7 +18,7 @@ from trimaran.storage.operations.registrations import RegistrationQuery
 from trimaran.storage.operations.retries import FindRetries
 from trimaran.storage.operations.schedules import ScheduleQuery
 from trimaran.storage.operations.search import SearchQuery
-from trimaran.storage.operations.shards.operations import GetPlacement, GetShardMap, ListNames, ListPart
+from trimaran.storage.operations.shards.operations import GetPlacement, GetShardMap, GetUsedIds, ListNames, ListPart
 from trimaran.storage.operations.stuck import StuckQuery
 from trimaran.storage.operations.topics import TopicQuery
 from trimaran.storage.operations.workflows.queries import WorkflowQuery
@@ -50,7 +50,7 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
         return Refused(MOVED), b""
     if isinstance(query, ListPart):
         query = query.query
-    if isinstance(query, GetShardMap | GetPlacement | ListNames):
+    if isinstance(query, GetShardMap | GetPlacement | GetUsedIds | ListNames):
         return shards.answer(state, query), b""
     if isinstance(query, MessageQuery):
         return messages.answer(state, query)

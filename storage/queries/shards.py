@@ -14,6 +14,7 @@ from trimaran.storage.operations.shards.operations import (
     CurrentShardMap,
     GetPlacement,
     GetShardMap,
+    GetUsedIds,
     Listing,
     ListNames,
     ListPart,
@@ -21,8 +22,10 @@ from trimaran.storage.operations.shards.operations import (
     NamePage,
     ShardOutcome,
     ShardPlacement,
+    UsedIdCount,
 )
 from trimaran.storage.placement import find_ownership, listed, read_placement, read_shard_map
+from trimaran.storage.work import used_ids
 
 _LISTINGS = frozenset(get_args(Listing))
 _PREFIXES = (keys.LINKS, keys.SUBSCRIPTIONS, keys.SCHEDULES, keys.QUEUE_NAMES, keys.TOPICS)
@@ -47,13 +50,15 @@ def is_misrouted(state: State, query: Query) -> bool:
     return known_steps < steps
 
 
-def answer(state: State, query: GetShardMap | GetPlacement | ListNames) -> ShardOutcome:
+def answer(state: State, query: GetShardMap | GetPlacement | GetUsedIds | ListNames) -> ShardOutcome:
     """Answer a query."""
     match query:
         case GetShardMap():
             return CurrentShardMap(read_shard_map(state))
         case GetPlacement():
             return ShardPlacement(read_placement(state))
+        case GetUsedIds():
+            return UsedIdCount(used_ids.highest(state))
         case ListNames():
             return _list_names(state, query.after)
 

@@ -10,6 +10,7 @@ types may not, because stores of older releases are decoded with them.
     X NAME               Activity   the last use of a queue that has `delete_unused_after_ms`
     c NUMBER CHUNK       Chunk      messages of one queue that arrived in one log entry, and their states
     B NUMBER CHUNK       Lifetime   when a chunk's messages expire, and from when their age is measured
+    Vi BUCKET            UsedIds    how many message ids deleted queues have used; without BUCKET, in other shards
     Vl NAME              Losses     the messages that a queue has lost recently
     Vo NUMBER CHUNK      Origin     where the messages of a chunk were first sent, if they arrived by a move
     r NUMBER RANK (PLACE) CHUNK  -  a ready mark: the chunk with the first such key is received next (see below)

@@ -196,6 +196,14 @@ class Losses(msgspec.Struct, array_like=True, frozen=True):
     last_ms: Since
 
 
+class UsedIds(msgspec.Struct, array_like=True):
+    """How many message ids some deleted queues have used (`storage.work.used_ids`)."""
+
+    others: int = 0
+    """The count of every name that is not in `by_digest`."""
+    by_digest: dict[int, int] = {}
+
+
 class Group(msgspec.Struct, array_like=True):
     """A group of messages."""
 
@@ -222,5 +230,6 @@ decode_queue = msgspec.msgpack.Decoder(Queue).decode
 decode_consumer_filter = msgspec.msgpack.Decoder(ConsumerFilter).decode
 decode_activity = msgspec.msgpack.Decoder(Activity).decode
 decode_losses = msgspec.msgpack.Decoder(Losses).decode
+decode_used_ids = msgspec.msgpack.Decoder(UsedIds).decode
 decode_group = msgspec.msgpack.Decoder(Group).decode
 decode_dedup = msgspec.msgpack.Decoder(Dedup).decode

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys
-from trimaran.storage.levels import PUSH_LEVEL
+from trimaran.storage.levels import PUSH_LEVEL, USED_IDS_LEVEL
 from trimaran.storage.limits import QUEUE_PAUSE_MS, QUEUES_MAX
 from trimaran.storage.operations.command import Done, level_of
 from trimaran.storage.operations.entry import Outcome
@@ -42,7 +42,7 @@ from trimaran.storage.rules.reordering import schedule_delays
 from trimaran.storage.rules.workflows.cleanup import queue_deleted
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.subscription_queues import is_subscription_queue
-from trimaran.storage.work import activity, owners, usage
+from trimaran.storage.work import activity, owners, usage, used_ids
 from trimaran.storage.work.numbers import first_message_id, queue_number
 from trimaran.storage.work.ranks import start_reranking
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -110,7 +110,7 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
         if refused is not None:
             return refused
         work.shard.queues += 1
-        first_id = first_message_id(work)
+        first_id = first_message_id(work) + used_ids.count(work.state, name)
         queue = Queue(
             name, queue_number(work), settings, work.now_ms, first_id, history_from_id=first_id, owner=operation.owner
         )
@@ -180,6 +180,8 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
     work.cancel_retention(queue)
     work.remove_queue(queue)
     queue_emptied(work, queue.number, None)
+    if work.level >= USED_IDS_LEVEL:
+        used_ids.record(work.state, name, queue.next_id - first_message_id(work))
     work.state.delete(keys.name_key(name))
     work.state.delete(keys.LOSSES + name.encode())
     unlink(work, name)

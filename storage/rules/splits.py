@@ -29,6 +29,7 @@ from trimaran.storage.rules.queues import delete_queue
 from trimaran.storage.rules.quotas import copy_quotas
 from trimaran.storage.rules.schedules import delete_schedule
 from trimaran.storage.rules.topics import delete_topic
+from trimaran.storage.work import used_ids
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 CLEANUP_NAMES_MAX = 100
@@ -93,6 +94,7 @@ def _fence(work: UnitOfWork, placement: Placement, change: int) -> Placement:
 def _end(work: UnitOfWork, placement: Placement, operation: EndSplit) -> Placement:
     if operation.change <= placement.ended:
         return placement
+    used_ids.record_for_all(work.state, operation.used_ids)
     if operation.shard != placement.shard:  # this is the new shard, with a copy of its parent's state
         work.state.delete(keys.SHARD_MAP_KEY)
         remove_all_keys(work)

@@ -45,7 +45,7 @@ ON_THE_CLUSTER = [
         "ResealSecret ResealPushTarget RaiseLevel AdoptMigration DeactivateConsumer ReportPushHealth GetPushVersion "
         "ConfirmHttpSubscription PutQuota DeleteQuota ListQuotas StepRedrive FireSchedule EndLeases PutShardMap "
         "BeginSplit Fence EndSplit CleanUpSplit CopyQuotas GetShardMap GetPlacement ListNames ListPart RunTimers "
-        "SetCalendar Forget FindIdempotencyKey FindAbandonedLeases FindStuckMessages FindFailingSchedules",
+        "GetUsedIds SetCalendar Forget FindIdempotencyKey FindAbandonedLeases FindStuckMessages FindFailingSchedules",
     ),
 ]
 

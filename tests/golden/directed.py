@@ -134,9 +134,9 @@ def scripts() -> list[Script]:
     cases += (_all_owners, _appended_ids)
     cases += (_losses, _ages_and_continuing_losses)
     cases += (_senders,)
-    cases += (_unlimited_retention,)
     cases += (_refused_and_repeated_runs, _selective_redrives)
     cases += (_default_dedup_and_replacements, _needed_queues)
+    cases += (_unlimited_retention, _used_ids)
     return [case().script for case in cases]
 
 
@@ -775,6 +775,20 @@ def _unlimited_retention() -> Writer:
     return log
 
 
+def _used_ids() -> Writer:
+    log = Writer("ids in queues that are created again")
+    for level in (12, 13, 13):
+        log.do(RaiseLevel(level))
+        log.queue("q")
+        log.send("q", 3)
+        log.do(queues.DeleteQueue("q"))
+    log.do(shards.EndSplit(1, 1, (Step(0, ("*",), 1),), used_ids=5))
+    for name in "qr":
+        log.queue(name)
+        log.send(name)
+    return log
+
+
 def _ready_limits() -> Writer:
     log = Writer("limits that count only ready messages")
     log.do(RaiseLevel(10))
@@ -938,7 +952,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         ListSigningKeys(),
         backup.GetBackupStatus(),
     )
-    yield from (shards.GetShardMap(), shards.GetPlacement(), shards.ListNames())
+    yield from (shards.GetShardMap(), shards.GetPlacement(), shards.ListNames(), shards.GetUsedIds())
     yield ListOwners()
     yield shards.ListPart(3, queues.ListQueues())
     yield from (ListPushTargets(), GetPushVersion(), *map(GetPushTarget, names(keys.QUEUE_NAMES)))

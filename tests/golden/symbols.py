@@ -103,6 +103,7 @@ STORED = {
     "record: emptied access": records.EmptiedAccessSummary,
     "record: activity": records.Activity,
     "record: losses": records.queues.Losses,
+    "record: used ids": records.queues.UsedIds,
     "record: chunk": records.Chunk,
     "record: strict subscription": records.topics.StrictSubscription,
     "record: chunk with sender": records.messages.ChunkWithSender,

@@ -419,8 +419,12 @@ async def test_assigned_name_can_be_used_with_its_new_shard(cluster: ShardedClus
     await create(cluster, "shop-refused")
     settings = {"attempts_max": 1, "dead_letter_queue": "shop-refused"}
     assert kind_of(await cluster.call("n2", "PUT", "/v1/queues/refunds", settings)) == (409, "different-shards")
+    await cluster.ok("n2", "PUT", "/v1/queues/refunds", {})
+    await cluster.ok("n2", "POST", "/v1/queues/refunds/messages", {"body": "in the wrong shard"})
+    await cluster.ok("n2", "DELETE", "/v1/queues/refunds")
     await cluster.change("assign", patterns=["refund*"], target=2)
     await cluster.ok("n2", "PUT", "/v1/queues/refunds", settings)
+    assert (await cluster.ok("n2", "GET", "/v1/queues/refunds"))["last_id"] >= 1
 
 
 @pytest.mark.parametrize(

@@ -72,7 +72,9 @@ class FlowRecorder:
             # An old queue that the previous sample lacks was in a shard that could not be read. Its totals must not
             # count as new traffic.
             has_returned = data_shards and queue.created_ms < 1000 * (self._last_wall_s - STEP_S)
-            came_before, went_before = (before or {}).get(series, (came, went) if has_returned else (0, 0))
+            # A new queue skips the ids of a deleted one. Those are no traffic either.
+            unused = max(0, came - max(queue.counts.sent, came - went + queue.counts.acked))
+            came_before, went_before = (before or {}).get(series, (came, went) if has_returned else (unused, unused))
             oldest_s = max(0, now_s - queue.oldest_ms // 1000) if queue.oldest_ms else 0
             row = max(0, came - came_before), max(0, went - went_before), queue.ready, oldest_s
             if any(row):

@@ -10,6 +10,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN, USED_IDS_LEVEL
 from trimaran.storage.operations.command import Command, Done, Returns, level_of
 from trimaran.storage.operations.owners import ListOwners
 from trimaran.storage.operations.push.queries import ListPushTargets
@@ -67,6 +68,15 @@ class EndSplit(Command["ShardPlacement"], frozen=True, tag=143):
     change: int
     shard: int
     steps: tuple[Step, ...]
+    used_ids: int = 0
+    """For the target of an assignment, the result of `GetUsedIds` in the shard that the names leave."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return USED_IDS_LEVEL if self.used_ids else LEVEL_MIN
+
+    def without_optional_values(self) -> EndSplit:
+        return msgspec.structs.replace(self, used_ids=0) if self.used_ids else self
 
 
 class CleanUpSplit(Command["ShardPlacement"], frozen=True, tag=144):
@@ -100,6 +110,12 @@ class GetPlacement(Returns["ShardPlacement"], frozen=True, tag=147):
     """Read a shard's placement."""
 
     traits = Traits(Right.ADMINISTER, Scope.ONE_SHARD)
+
+
+class GetUsedIds(Returns["UsedIdCount"], frozen=True, tag=152):
+    """Read the highest number of message ids that a deleted queue of a shard has used."""
+
+    traits = Traits(Right.ADMINISTER, Scope.ONE_SHARD, level=USED_IDS_LEVEL)
 
 
 class ListNames(Returns["NamePage"], frozen=True, tag=148):
@@ -146,6 +162,12 @@ class ShardPlacement(msgspec.Struct, array_like=True, frozen=True, tag=147):
     placement: Placement
 
 
+class UsedIdCount(msgspec.Struct, array_like=True, frozen=True, tag=152):
+    """A number of message ids."""
+
+    count: int
+
+
 class NameInfo(msgspec.Struct, array_like=True, frozen=True):
     """A queue, topic or schedule. The other fields are those of a queue."""
 
@@ -169,5 +191,5 @@ class NamePage(msgspec.Struct, array_like=True, frozen=True, tag=148):
 
 
 ShardOperation = PutShardMap | BeginSplit | Fence | EndSplit | CleanUpSplit | CopyQuotas
-ShardQuery = GetShardMap | GetPlacement | ListNames | ListPart
-ShardOutcome = CurrentShardMap | ShardPlacement | NamePage
+ShardQuery = GetShardMap | GetPlacement | GetUsedIds | ListNames | ListPart
+ShardOutcome = CurrentShardMap | ShardPlacement | UsedIdCount | NamePage

@@ -69,6 +69,8 @@ class Naive:
 
     def __init__(self, queues_max: int, receive_bytes_max: int, access_keys_max: int = 0) -> None:
         self.queues_max, self.receive_bytes_max = queues_max, receive_bytes_max
+        self.used_ids: dict[str, int] = {}
+        """How many ids the deleted queues of each name have used, without those that restores have skipped."""
         self.level = LEVEL_MIN
         """The level of the rules. A `RaiseLevel` takes effect immediately here, so it must be last in its entry."""
         self.now_ms = 0
@@ -222,6 +224,8 @@ class Naive:
                 return Refused(refusals.QUEUE_CHANGED)
             case DeleteQueue():
                 del self.queues[operation.queue]
+                if self.level >= 13:
+                    self.used_ids[operation.queue] = queue.next_id - self.restores.first_id
                 self.push.remove(operation.queue)
                 if operation.pause:
                     self.reserved_names[operation.queue] = self.now_ms + limits.QUEUE_PAUSE_MS
@@ -357,9 +361,8 @@ class Naive:
         refused = self.quotas.refuses(operation.queue, operation.owner)
         if refused is not None:
             return refused
-        queue = self.queues[operation.queue] = Queue(
-            settings, self.now_ms, self.restores.first_id, owner=operation.owner
-        )
+        first_id = self.restores.first_id + self.used_ids.get(operation.queue, 0)
+        queue = self.queues[operation.queue] = Queue(settings, self.now_ms, first_id, owner=operation.owner)
         queue.activity.start(queue, self.now_ms, is_new=True)
         return QueuePut(created=True, changed=True, dead_letter_queue_missing=stay)
 
