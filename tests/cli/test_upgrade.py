@@ -39,7 +39,7 @@ class Script:
             self.writes.append((method, path, content))
             return content
         if path != "/v1/cluster":
-            return {"key_id": None, "nodes": [], "seal": NO_SEAL_KEY, "problems": []}
+            return {"key_id": None, "nodes": [], "seal": NO_SEAL_KEY, "problems": [], "queues": [], "owners": []}
         answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
         if isinstance(answer, Exception):
             raise answer

@@ -43,23 +43,19 @@ async def test_expired_messages_are_safe_only_in_an_unlimited_dead_letter_queue(
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-async def test_script_gets_a_warning_and_keeps_its_exit_code(operator, command):
-    await operator.run("queues", *command)
+async def test_script_needs_yes_only_for_a_loss(operator, command):
+    await operator.run("queues", "set", "a", "retention=3h")
+    assert LOSS in await operator.run("queues", *command, code=2)
+    assert await remaining(operator) == 42
+    await operator.run("queues", *command, "--yes")
     assert (operator.err.count(LOSS), LOSS in operator.out, await remaining(operator)) == (1, False, 5)
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-@pytest.mark.parametrize(
-    ("cancels", "flags", "expected_waits", "code", "left"),
-    [(True, [], [5], 130, 42), (False, [], [5], 0, 5), (False, ["--json"], [5], 0, 5), (True, ["--yes"], [], 0, 5)],
-)
-async def test_terminal_leaves_time_to_cancel_only_before_a_loss(
-    operator, monkeypatch, command, cancels, flags, expected_waits, code, left
-):
-    waits = operator.watch_in_terminal(monkeypatch, presses_ctrl_c=cancels)
-    await operator.run("queues", "set", "a", "retention=3h")
-    await operator.run("queues", *command, *flags, code=code)
-    assert waits == expected_waits
+@pytest.mark.parametrize(("typed", "code", "left"), [("", 1, 42), ("y", 0, 5)])
+async def test_terminal_asks_before_a_loss(operator, monkeypatch, command, typed, code, left):
+    operator.answer_in_terminal(monkeypatch, typed)
+    await operator.run("queues", *command, code=code)
     assert LOSS in operator.err
     assert await remaining(operator) == left
 

@@ -21,11 +21,12 @@ from trimaran.cli.terminal.output import (
     print_table,
     printable,
 )
-from trimaran.cli.terminal.prompt import SkipWait, can_cancel, wait_for_cancel
+from trimaran.cli.terminal.prompt import confirm
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.storage.settings import QueueSettings
 
 Queue = Annotated[str, Parameter(help="The queue.")]
+AllowLoss = Annotated[bool, Parameter(help="Make the change even if it drops messages.")]
 Confirmed = Annotated[bool, Parameter(alias="-y", help="Confirm the deletion.")]
 
 queues = App(
@@ -73,14 +74,14 @@ def create(
     /,
     *,
     lease: Annotated[Duration | None, Parameter(help="Default lease duration: 30s, 5m, 12h.")] = None,
-    retention: Annotated[Duration | None, Parameter(help="How long a message is kept if it is not acked.")] = None,
+    retention: Annotated[Duration | None, Parameter(help="Drop a message that is not acked within this time.")] = None,
     delete_unused_after: Annotated[
         Duration | None, Parameter(help="Delete the queue, with its messages, after it has been unused for this long.")
     ] = None,
     set_: Annotated[
         tuple[str, ...], Parameter(name="--set", help="SETTING=VALUE, for any setting: 30s, 10MiB, true, or JSON.")
     ] = (),
-    yes: SkipWait = False,
+    yes: AllowLoss = False,
 ) -> Result:
     """Create a queue. If it exists, only the settings named by --set are changed.
 
@@ -137,11 +138,11 @@ def set_settings(
     settings: Annotated[tuple[str, ...], Parameter(help="SETTING=VALUE, such as 30s, 10MiB, true, or JSON.")],
     /,
     *,
-    yes: SkipWait = False,
+    yes: AllowLoss = False,
 ) -> Result:
     """Change some settings of a queue, and keep the others.
 
-    In a terminal, the command waits five seconds before a change that drops messages, so that you can cancel.
+    A change that drops messages needs your confirmation, or --yes.
 
     ```
     trimaran queues set orders attempts_max=5
@@ -269,16 +270,11 @@ def _confirm(yes: bool, what: str) -> None:
 
 
 def _change(client: Client, queue: str, settings: dict[str, Any], *, yes: bool) -> QueuePutOut:
-    """Change a queue's settings.
-
-    In a terminal, first ask the node whether the change would drop messages. If it would, print the number of those
-    messages and wait a few seconds, so that the user can press Ctrl-C. Outside a terminal, the change is made at once,
-    and the node's response warns of any dropped messages.
-    """
-    if can_cancel(yes=yes):
+    """Change a queue's settings. If that would drop messages, first ask for confirmation, unless `yes` is set."""
+    if not yes:
         loss = client.request("POST", path_of("queue", queue, "loss", "check"), settings, returns=LossOut)
         if loss["messages_dropped"]:
-            wait_for_cancel(f"This {printable(loss['description'])}.", yes=yes)
+            confirm(f"This {printable(loss['description'])}.", yes=yes)
     return client.request("PATCH", path_of("queue", queue), settings, returns=QueuePutOut)
 
 

@@ -11,6 +11,7 @@ from cyclopts import App, Parameter
 
 from trimaran import __version__
 from trimaran.api.responses import EncryptionOut, LevelOut, NodeStatus, ProblemsOut, Status
+from trimaran.cli import old_retention
 from trimaran.cli.setup import encryption
 from trimaran.cli.terminal.client import Client, Unavailable
 from trimaran.cli.terminal.options import Duration
@@ -23,10 +24,11 @@ from trimaran.cli.terminal.output import (
     printable,
 )
 from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
-from trimaran.cli.terminal.prompt import Yes, confirm
+from trimaran.cli.terminal.prompt import Yes, confirm, is_declined
 from trimaran.cli.terminal.replicas import in_shard, is_ready, leader_of, replicas_by_shard
 from trimaran.cli.terminal.runner import Result, runner
-from trimaran.storage.levels import LAST_RELEASE, LEVEL_SERVED
+from trimaran.storage.base.wording import counted
+from trimaran.storage.levels import LAST_RELEASE, LEVEL_SERVED, UNLIMITED_RETENTION_LEVEL
 
 REPORT_LAG_MS = 1000
 """The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
@@ -225,10 +227,10 @@ def status(client: Client) -> Result:
     ```
     """
     found = _read_upgrade(client)
-    return Result(found, lambda: _print_upgrade(found))
+    return Result(found, lambda: _print_upgrade(client, found))
 
 
-def _print_upgrade(found: _Upgrade) -> None:
+def _print_upgrade(client: Client, found: _Upgrade) -> None:
     level = found["level"]
     possible = found["possible_level"]
     nodes = found["nodes"]
@@ -243,14 +245,26 @@ def _print_upgrade(found: _Upgrade) -> None:
         print_line(f"Any node can still go back to the release of level {level}, but no further. To finish: {_FINISH}")
     else:
         print_line("No upgrade is waiting to be finished.")
+        with suppress(CommandError):  # the releases and the level are known even while the queues cannot be listed
+            if level >= UNLIMITED_RETENTION_LEVEL and (queues := old_retention.find_queues(client)):
+                count = counted(len(queues), "queue")
+                print_line(f"The old default retention of 14 days still applies to {count}. To end it: {_FINISH}")
 
 
 @upgrade.command
 @runner
-def finish(client: Client, *, yes: Yes = False) -> Result:
+def finish(
+    client: Client,
+    *,
+    keep_retention: Annotated[bool, Parameter(help="Let queues keep the old default retention of 14 days.")] = False,
+    yes: Yes = False,
+) -> Result:
     """Finish an upgrade: raise the cluster to the highest level that all nodes support.
 
     This turns on the new release's rules and features. Afterwards no node can go back to an older release.
+
+    The command then lists the queues that merely have the old default retention of 14 days. Unless you decline, they
+    keep their messages until they are acked, as new queues do. It is safe to interrupt and to repeat the command.
 
     ```
     trimaran cluster upgrade finish --yes
@@ -266,7 +280,23 @@ def finish(client: Client, *, yes: Yes = False) -> Result:
     if possible > level:
         confirm(f"After this, releases below level {possible} cannot run in this cluster.", yes=yes)
         level = client.request("PUT", "/v1/cluster/level", {"level": possible}, returns=LevelOut)["level"]
-    return Result({"level": level}, f"level {level}")
+    changed = _end_old_retention(client, keep=keep_retention, yes=yes) if level >= UNLIMITED_RETENTION_LEVEL else []
+    return Result({"level": level, "changed_queues": changed}, f"level {level}")
+
+
+def _end_old_retention(client: Client, *, keep: bool, yes: bool) -> list[str]:
+    """List the queues that have the old default retention. Unless the user declines, change them and return them."""
+    if not (queues := old_retention.find_queues(client)):
+        return []
+    print_stderr("These queues drop messages after 14 days, only because that was the default:")
+    for queue in queues:
+        print_stderr(f"  {printable(queue)}")
+    if keep or is_declined("Keep their messages until they are acked?", yes=yes):
+        print_stderr("They keep that retention. To change one: trimaran queues set QUEUE retention=0")
+        return []
+    changed = old_retention.remove_lifetimes(client, queues)
+    print_stderr(f"Messages now stay until they are acked in {counted(len(changed), 'queue')}.")
+    return changed
 
 
 def _read_upgrade(client: Client) -> _Upgrade:

@@ -21,17 +21,12 @@ def is_interactive() -> bool:
     return all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr))
 
 
-def can_cancel(*, yes: bool) -> bool:
-    """Whether the user gets time to press Ctrl-C: standard error is a terminal, and --yes was not given."""
-    return not yes and bool(sys.stderr) and sys.stderr.isatty()
-
-
 def wait_for_cancel(consequence: str, *, yes: bool) -> None:
     """In a terminal, print the consequence and wait a few seconds for Ctrl-C, unless `yes` is set.
 
     Unlike the question of `confirm`, the wait cannot block a script that runs in a terminal.
     """
-    if can_cancel(yes=yes):
+    if not yes and sys.stderr and sys.stderr.isatty():
         print_stderr(f"{consequence} Continuing in {CANCEL_WAIT_S} seconds. Ctrl-C cancels, and --yes skips the wait.")
         time.sleep(CANCEL_WAIT_S)
 
@@ -49,3 +44,12 @@ def confirm(consequence: str, *, yes: bool) -> None:
     sys.stderr.flush()
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
         raise CommandError("cancelled; nothing was changed")
+
+
+def is_declined(question: str, *, yes: bool) -> bool:
+    """Ask about a harmless step that is taken by default. Only a user in a terminal can decline it."""
+    if yes or not sys.stdin.isatty():
+        return False
+    sys.stderr.write(f"{question} [Y/n] ")
+    sys.stderr.flush()
+    return sys.stdin.readline().strip().lower() not in ("", "y", "yes")
