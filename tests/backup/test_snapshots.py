@@ -7,16 +7,21 @@ import msgspec
 import pytest
 
 from tests.backup.harness import KEY, BackedUpCluster, RestoredCluster, restored_bodies
+from tests.waiting import eventually_blocking
 from trimaran.cluster.backup import shard_reader, snapshot, writer
 from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.errors import ClusterUnavailableError, PermanentError, StoppedError
 from trimaran.cluster.backup.objects import Codec
 from trimaran.cluster.backup.writer import BackupPlan
+from trimaran.storage.base.background import UNTHROTTLED
 from trimaran.storage.block import encode_block
+from trimaran.storage.log import housekeeping
 from trimaran.storage.operations.backup import ResumeCluster
 from trimaran.storage.operations.queues import GetQueue, PutQueue
+from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.settle import Ack, Claim
 from trimaran.storage.settings import QueueSettings
 
 pytestmark = pytest.mark.slow
@@ -236,3 +241,27 @@ def test_scheduled_backup_outlasts_a_cluster_without_a_leader(single, monkeypatc
     (first_ms, every_ms), (second_ms, _) = single.recorded
     assert (every_ms, second_ms - first_ms) == (2000, pytest.approx(2000, abs=200))
     assert "Trying again in 1 s" in single.warnings[0]
+
+
+def test_message_that_stays_pins_neither_its_batch_nor_its_log_file(single, tmp_path, monkeypatch):
+    monkeypatch.setattr(housekeeping, "COMPACTION_BYTES_MIN", 0)
+    monkeypatch.setattr(housekeeping, "BACKOFF_S", 0)
+    monkeypatch.setattr(housekeeping, "Pace", lambda *_, **__: UNTHROTTLED)
+    single.do(PutQueue("kept", QueueSettings(retention_ms=0)))
+    kept_bytes = sum(len(single.produce("kept", 100, 10_000)[50]) for _ in range(20))
+    (store,) = (each.store for each in single.lifecycles.values())
+    assert min(single.back_up().added_bytes, store.file_bytes["log"]) > 100 * kept_bytes
+    for token in range(1, 21):
+        (batch,) = single.do(Receive("kept", 100, 600_000, token)).deliveries
+        single.do(Ack("kept", [Claim(token, batch.message_id, 50), Claim(token, batch.message_id + 51, 49)]))
+
+    def is_compacted():
+        single.do(PutQueue("other", QueueSettings()))
+        single.checkpoint()
+        return store.file_bytes["log"] < 5 * kept_bytes
+
+    eventually_blocking(is_compacted)
+    monkeypatch.setattr(writer, "FULL_INTERVAL_MS", 1000)
+    single.run(1.0)
+    single.back_up(keep_ms=0)
+    assert kept_bytes < sum(each.stat().st_size for each in single.objects("bodies")) < 1.1 * kept_bytes
