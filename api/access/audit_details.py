@@ -15,7 +15,6 @@ from trimaran.api.input.grants import write_trust
 from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.access_keys import (
     AccessKeyCreated,
     AccessKeyEdited,
@@ -53,7 +52,7 @@ from trimaran.storage.operations.topics import (
 )
 from trimaran.storage.options import Plan
 from trimaran.storage.records import AccessKey, Quota
-from trimaran.storage.settings import QueueSettings, default_settings
+from trimaran.storage.settings import DEFAULTS, QueueSettings
 
 VALUE_CHARACTERS_MAX = 200
 DETAILS_BYTES_MAX = 3000
@@ -198,7 +197,7 @@ def describe_change(operation: Operation, old: Values, outcome: Outcome) -> tupl
         new["paused"] = True
     names = [name for name in new | old if old.get(name) != new.get(name)]
     if isinstance(operation, PutQueue) and not old:
-        defaults = _settings(default_settings(LEVEL_MAX))
+        defaults = _settings(QueueSettings()) if operation.settings.has_old_default_retention else DEFAULTS
         names = [name for name in names if new[name] != defaults.get(name)]
     elif isinstance(operation, _WITH_UNSET_FIELDS) and not (old and new):
         names = [name for name in names if (old or new)[name]]

@@ -11,9 +11,9 @@ from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, SETTINGS, too_large
 from trimaran.api.input.headers import parse_headers
 from trimaran.api.input.text import nonblank_lines
-from trimaran.api.input.values import parse_duration_ms
 from trimaran.api.native.push_formats import PushTrialIn
 from trimaran.api.responses import PushTargetOut, PushTrialOut, QueueOut
+from trimaran.common.durations import parse_duration_ms
 from trimaran.storage.limits import PUSH_CONCURRENCY_MAX, PUSH_TIMEOUT_MS_MAX, PUSH_TIMEOUT_MS_MIN
 from trimaran.storage.records.push import PushSettings
 

@@ -10,7 +10,8 @@ from yarl import URL
 
 from trimaran.api.input.addresses import Address
 from trimaran.api.input.secret_values import MASK, has_form_of_secret, secret_file_name
-from trimaran.api.input.values import parse_duration_ms, parse_path
+from trimaran.api.input.values import parse_path
+from trimaran.common.durations import parse_duration_ms
 from trimaran.storage.roles import ISSUER_NAME
 
 ISSUERS_MAX = 8

@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any, Literal, get_origin
 
-from trimaran.api.input.values import parse_bool, parse_by_name, parse_count, require_unit
+from trimaran.api.input.values import parse_bool, parse_by_name, parse_count
+from trimaran.common.durations import require_unit
 from trimaran.storage.settings import LIMITS, PARTS, SETTINGS
 
 JSON_EXAMPLES = {name: field.declared.example for name, field in SETTINGS.items() if field.declared.example}

@@ -20,12 +20,13 @@ from trimaran.storage.operations.messages import Browse
 from trimaran.storage.operations.queues import GetQueue, QueueInfo
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.rights import Right
+from trimaran.storage.roles import QUEUES
 from trimaran.storage.settings import QueueSettings
 
 
-async def look_up(request: web.Request, name: str, query: Returns[OutcomeT]) -> OutcomeT | None:
-    """Run a query about a queue, without counting it for quotas. Return None if it is refused or not permitted."""
-    if not request[GRANT].may(Right.LOOK, name):
+async def look_up(request: web.Request, name: str, query: Returns[OutcomeT], kind: str = QUEUES) -> OutcomeT | None:
+    """Run a query about a resource, without counting it for quotas. Return None if it is refused or not permitted."""
+    if not request[GRANT].may(Right.LOOK, name, kind):
         return None
     reply = await router_of(request).submit(query, timeout_ms=request.config_dict[SETTINGS].request_timeout_ms)
     return None if isinstance(reply.outcome, Refused) else reply.outcome

@@ -10,7 +10,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.aws.sqs.native_settings import attribute_problems, refuse_ignored_attributes
+from trimaran.api.aws.sqs.native_settings import attribute_problems
 from trimaran.api.gateway.submit import query, router_of, submit
 from trimaran.api.http.fields import Count, Time, describe, ref
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, refused
@@ -106,7 +106,7 @@ class QueueOut(msgspec.Struct, kw_only=True):
         Time | None, describe("The time at which the longest-waiting message became ready; null if none is ready.")
     ]
     counts: CountsOut
-    last_id: Annotated[Count, describe("The id of the latest message; 0 if there has been none.")]
+    last_id: Annotated[Count, describe("No message of this queue has a higher id. It rises by 1 with each message.")]
     old_default_retention: (
         Annotated[bool, describe("Present and true if retention_ms is merely the default of release 0.6 and earlier.")]
         | UnsetType
@@ -265,14 +265,17 @@ def check_settings(name: str, settings: QueueSettings, old: QueueSettings | None
     for field, why, remedy in without_effect(settings):
         if old is None or getattr(old, field) != getattr(settings, field):
             raise invalid(f"$.{field}", why, remedy)
-    refuse_ignored_attributes(settings.sqs, {} if old is None else old.sqs)
+    stored = set() if old is None else {each.as_warning() for each in attribute_problems(name, old)}
+    for problem in attribute_problems(name, settings):
+        if problem.as_warning() not in stored:
+            raise problem
 
 
 def _put_out(
     request: web.Request, name: str, settings: QueueSettings, outcome: QueuePut, loss: Loss | None
 ) -> QueuePutOut:
     out = QueuePutOut(name, _settings(settings, _too_new(request)), outcome.changed)
-    warnings = [each.as_warning() for each in attribute_problems(name, settings)]
+    warnings = []
     if loss is not None and outcome.changed:
         warnings.append(f"this change {loss.description}")
     if outcome.dead_letter_queue_missing:

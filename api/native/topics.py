@@ -26,7 +26,9 @@ from trimaran.api.http.request import (
 )
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, read_filter
+from trimaran.api.native.losses import look_up
 from trimaran.api.native.owners import OWNER, is_from_program
+from trimaran.api.native.queue_defaults import fifo_of
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, Section, put_responses
 from trimaran.storage.filters.filter import FilterScope
@@ -47,6 +49,8 @@ from trimaran.storage.operations.topics import (
     TopicInfo,
 )
 from trimaran.storage.rights import Right
+from trimaran.storage.roles import TOPICS
+from trimaran.storage.settings import FIFO_SUFFIX
 
 _KOMBU_BINDING = re.compile(r".*-[0-9a-f]{12}")
 """The names of kombu's subscriptions. In AMQP, a binding ends with its queue, so kombu leaves them behind."""
@@ -60,7 +64,7 @@ _DedupScope = Annotated[
 class TopicIn(RequestBody):
     """A topic to create."""
 
-    fifo: bool = False
+    fifo: Annotated[bool, describe("A new topic named NAME.fifo is always a FIFO topic.")] | UnsetType = UNSET
     dedup_scope: _DedupScope | UnsetType = UNSET
     labels: Annotated[
         dict[str, str], describe("SNS attributes and tags to set, as a GET returns them. An empty value removes one.")
@@ -170,13 +174,15 @@ async def read_topic(request: web.Request, *, is_check: bool = False) -> tuple[P
     """Read a request that creates a topic. Return its operation, and warnings about its labels. Raises `Problem`."""
     topic = queue_name(request, "topic")
     params = await read(request, TopicIn)
+    old = await look_up(request, topic, GetTopic(topic), TOPICS) if topic.endswith(FIFO_SUFFIX) else None
+    fifo = fifo_of(topic, None if params.fifo is UNSET else params.fifo, None if old is None else old.fifo)
     labels = dict(params.labels)
     if params.dedup_scope is not UNSET:
-        if not params.fifo:
+        if not fifo:
             raise invalid("$.dedup_scope", "only a fifo topic deduplicates", "Set fifo as well, or omit dedup_scope.")
         labels[SCOPE_LABEL] = GROUP_SCOPE if params.dedup_scope == "group" else ""
-    labels, problems = checked_labels(labels, fifo=params.fifo, is_check=is_check)
-    return PutTopic(topic, params.fifo, labels, by_program=is_from_program(request)), problems
+    labels, problems = checked_labels(labels, fifo=fifo, is_check=is_check)
+    return PutTopic(topic, fifo, labels, by_program=is_from_program(request)), problems
 
 
 async def put_topic(request: web.Request) -> web.Response:

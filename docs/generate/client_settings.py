@@ -15,7 +15,7 @@ _TEMPLATE = '''
 class Settings(TypedDict, total=False):
     """Queue settings, as in the HTTP API but with durations as seconds or `timedelta` and without the `_ms` suffix.
 
-    `backoff`, `rate` and `group_rate` are passed to the HTTP API unchanged.
+    A duration inside `backoff`, `rate` or `group_rate` may also be a text: `rate={{"messages": 5, "per": "1m"}}`.
     """
 
 {fields}
@@ -46,7 +46,7 @@ def _type(name: str, field: Field[Setting]) -> str:
     if name.endswith("_ms"):
         return "Duration"
     if field.compound:
-        return f"Mapping[str, {'int' if all(part.type is int for part in PARTS[name].values()) else 'Any'}] | None"
+        return "Mapping[str, Any] | None"
     if get_origin(field.type) is Literal:
         return f"Literal{json.dumps(get_args(field.type))}"
     return str(field.type) if get_args(field.type) else field.type.__name__

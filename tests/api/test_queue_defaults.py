@@ -7,6 +7,7 @@ from tests.api.validated_requests import ask
 from tests.storage.harness import at_level
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
 from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.operations.topics import PutTopic
 from trimaran.storage.settings import DAY_MS, QueueSettings
 
 
@@ -110,3 +111,11 @@ async def test_stored_setting_without_effect_prevents_no_change(node):
     await store(node, "q", count_only_ready=True, sqs={"VisibilityTimeout": "5"})
     assert (await ask(node, "PATCH", "/v1/queues/q", {"lease_ms": 5000})).status == 200
     assert (await ask(node, "PUT", "/v1/queues/q", await settings(node) | {"lease_ms": 6000})).status == 200
+
+
+async def test_fifo_name_makes_a_fifo_topic_and_keeps_an_existing_standard_one(node):
+    await node.client.submit(PutTopic("old.fifo"), timeout_ms=1000)
+    assert (await ask(node, "PUT", "/v1/topics/new.fifo", {"fifo": False})).status == 400
+    assert (await ask(node, "PUT", "/v1/topics/new.fifo", {}))["fifo"]
+    for body in ({}, {"fifo": False}):
+        assert not (await ask(node, "PUT", "/v1/topics/old.fifo", body))["fifo"]

@@ -12,10 +12,11 @@ from tests.api.validated_requests import ask
 from tests.cli.test_message import trimaran
 from tests.cli.test_queues import node, settings
 from trimaran.api.access import sealing
-from trimaran.api.input.values import parse_duration_ms, parse_size
+from trimaran.api.input.values import parse_size
 from trimaran.cli import main
 from trimaran.cli.terminal.saved_key import key_file, saved_key
 from trimaran.client.nodes import Nodes
+from trimaran.common.durations import parse_duration_ms
 from trimaran.node.config import ConfigError
 from trimaran.node.config_loading import load
 

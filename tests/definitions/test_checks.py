@@ -48,6 +48,7 @@ async def test_delivery_policy_from_a_file_reaches_http_subscriptions(operator):
 @pytest.mark.parametrize(
     ("path", "body", "error"),
     [
+        ("queues/a", {"sqs": {"VisibilityTimeout": "600"}}, "Set lease instead"),
         ("queues/a", {"sqs": {"Policy": "not json"}}, "Invalid value for the parameter Policy"),
         ("queues/a", {"sqs": {"QueueArn": "x"}}, "Unknown Attribute"),
         ("queues/a", {"sqs": {"SqsManagedSseEnabled": "False"}}, "another spelling"),
@@ -59,11 +60,12 @@ async def test_delivery_policy_from_a_file_reaches_http_subscriptions(operator):
         ("topics/t", {"labels": {"tag:a": "=" * (32 * 1024 - 4)}}, "32768 bytes in total"),
     ],
 )
-async def test_strict_check_refuses_the_attributes_that_a_put_warns_about(operator, path, body, error):
+async def test_strict_check_refuses_the_attributes_that_a_put_refuses_or_warns_about(operator, path, body, error):
     checked = await operator.node.http.post(f"/v1/{path}/check?strict=true", json=body)
     put = await operator.node.http.put(f"/v1/{path}", json=body)
     assert checked.status >= 400
-    assert put.status == (checked.status if "bytes" in error or "not supported" in error else 201)
+    is_refused = "sqs" in body or "bytes" in error or "not supported" in error
+    assert put.status == (checked.status if is_refused else 201)
     assert error in await checked.text()
     assert error in await put.text()
 
@@ -114,9 +116,9 @@ async def test_values_without_effect_are_applied_with_a_warning(operator):
     text = 'schedules.s = { queue = "z", every = "1h", message.body = "ü" }\n'
     text += 'queues.a.dead_letter_queue = "z"\n[queues.z]\n'
     await operator.apply(text)
-    text += 'dead_letters_from = []\nbody_bytes_max = 1\nsqs.QueueArn = "x"\n'
+    text += 'dead_letters_from = []\nbody_bytes_max = 1\n'
     assert "Applied." in await operator.apply(text + """[topics.t]\nsns.DeliveryPolicy = '{"htp": {}}'""")
-    assert re.findall(r"warning: .*toml:(\d)", operator.err) == ["1", "2", "6", "8"]
+    assert re.findall(r"warning: .*toml:(\d)", operator.err) == ["1", "2", "7"]
 
 
 @pytest.mark.extended

@@ -35,7 +35,7 @@ async def test_retention_that_a_program_has_set_to_the_old_default_is_kept(opera
     assert await retention_ms(operator) == 14 * DAY_MS
 
 
-@pytest.mark.parametrize("section", ["queues"])
+@pytest.mark.parametrize("section", ["queues", "topics"])
 async def test_fifo_name_needs_no_setting(operator, section):
     text = f'[{section}."a.fifo"]\n'
     assert "fifo" in await operator.apply(text + "fifo = false", code=2)

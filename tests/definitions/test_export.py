@@ -21,7 +21,9 @@ TEXT = st.text("aü =.:", max_size=3)
 
 async def natively(operator, name, fifo, number, text):
     await operator.http("PUT", f"queues/dead-{name}", {"fifo": fifo, "delete_unused_after_ms": 3_600_000})
-    await operator.http("PATCH", f"queues/{name}", {"sqs": {"Mine": text}, "lease_ms": 1000 + number, "paused": True})
+    await operator.http(
+        "PATCH", f"queues/{name}", {"sqs": {"KmsMasterKeyId": text}, "lease_ms": 1000 + number, "paused": True}
+    )
     await operator.http("PUT", f"topics/{name}", {"fifo": fifo, "labels": {"team": text}})
     subscription = {"queue": name, "filter": {"k": [text, number, None]}, "dead_letter_queue": f"dead-{name}"}
     await operator.http("PUT", f"topics/{name}/subscriptions/s", subscription)

@@ -11,6 +11,8 @@ from tests.aws.callers import Caller
 from tests.storage.harness import at_level
 from trimaran import AsyncClient
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.settings import QueueSettings
 from trimaran.tasks import App
 from trimaran.tasks.retries import allow_attempts
 
@@ -217,8 +219,10 @@ async def test_file_still_owns_an_attempts_max_that_a_worker_has_raised(operator
 
 
 async def test_own_labels_of_a_program_block_no_change_of_a_file(operator):
-    for path, body in (("topics/t", {"labels": {"team": "x", "tag:k": "="}}), ("queues/a", {"sqs": {"Mine": "x"}})):
-        await operator.node.http.put(f"/v1/{path}", json=body, headers={"Trimaran-Owner": "program"})
+    labels = {"labels": {"team": "x", "tag:k": "="}}
+    await operator.node.http.put("/v1/topics/t", json=labels, headers={"Trimaran-Owner": "program"})
+    of_earlier_release = QueueSettings(retention_ms=0, sqs={"Mine": "x"})
+    await operator.node.client.submit(PutQueue("a", of_earlier_release, by_program=True), timeout_ms=1000)
     assert "2 to update" in await operator.apply('topics.t.tags.a = "b"\nqueues.a.fair = true')
     assert "queues.a.sqs.Mine, topics.t.sns.team, topics.t.tags.k" in operator.err
     assert (await operator.http("GET", "topics/t"))["labels"] == {"team": "x", "tag:k": "=", "tag:a": "=b"}

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from typing import Any, Literal, TypedDict
 
 from trimaran.client.values.attributes import encode_attributes
+from trimaran.common.durations import parse_duration_ms, require_unit
 
 Duration = float | timedelta
 """A number of seconds, or a `timedelta`."""
@@ -47,7 +48,7 @@ class Options(Changes, total=False):
 class Settings(TypedDict, total=False):
     """Queue settings, as in the HTTP API but with durations as seconds or `timedelta` and without the `_ms` suffix.
 
-    `backoff`, `rate` and `group_rate` are passed to the HTTP API unchanged.
+    A duration inside `backoff`, `rate` or `group_rate` may also be a text: `rate={"messages": 5, "per": "1m"}`.
     """
 
     fifo: bool
@@ -70,8 +71,8 @@ class Settings(TypedDict, total=False):
     ageing: Duration
     concurrency_max: int
     group_concurrency_max: int
-    rate: Mapping[str, int] | None
-    group_rate: Mapping[str, int] | None
+    rate: Mapping[str, Any] | None
+    group_rate: Mapping[str, Any] | None
     single_active: bool
     history: Duration
     wait: Duration
@@ -147,7 +148,28 @@ def encode_options(options: Changes) -> dict[str, Any]:
 
 def encode_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Convert queue settings to the format of the HTTP API."""
-    return {
-        f"{name}_ms" if name in DURATIONS else name: milliseconds(value) if name in DURATIONS else value
-        for name, value in settings.items()
-    }
+    encoded: dict[str, Any] = {}
+    for name, value in settings.items():
+        if name in DURATIONS:
+            encoded[f"{name}_ms"] = milliseconds(value)
+        elif name in NESTED_DEFAULTS and isinstance(value, Mapping):
+            encoded[name] = _encode_parts(name, value)
+        else:
+            encoded[name] = value
+    return encoded
+
+
+def _encode_parts(setting: str, parts: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert the durations in a backoff or a rate. Raises `ValueError` and `TypeError`."""
+    encoded: dict[str, Any] = {}
+    for name, value in parts.items():
+        if f"{name}_ms" not in NESTED_DEFAULTS[setting]:
+            encoded[name] = value
+        elif f"{name}_ms" in parts:
+            raise ValueError(f"{setting} has both {name} and {name}_ms: remove one")
+        elif isinstance(value, str):
+            require_unit(value)
+            encoded[f"{name}_ms"] = parse_duration_ms(value)
+        else:
+            encoded[f"{name}_ms"] = milliseconds(value)
+    return encoded

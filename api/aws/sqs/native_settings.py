@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
@@ -22,29 +22,15 @@ _NATIVE = {name: setting for name, (setting, _) in attributes.SETTINGS.items()} 
 _DOCS = "See docs/use/sqs.md for the attributes."
 
 
-def refuse_ignored_attributes(new: Mapping[str, str], old: Mapping[str, str]) -> None:
-    """Raise `Problem` if the setting `sqs` gets an attribute that takes effect only through a native setting."""
-    for name, text in new.items():
-        if name in _NATIVE and text != old.get(name) and not attributes.is_bookkeeping(name, text):
-            raise _ignored(name)
-
-
-def _ignored(name: str) -> Problem:
-    return invalid(f"$.sqs.{name}", "it has no effect here", f"Set {_NATIVE[name].removesuffix('_ms')} instead.")
-
-
 def attribute_problems(queue: str, settings: QueueSettings) -> Iterator[Problem]:
-    """Yield a warning for each attribute in `settings.sqs` that SQS would refuse or ignore.
-
-    A warning does not prevent the attribute from being stored.
-    """
+    """Yield a problem for each attribute in `settings.sqs` that SQS would refuse or ignore."""
     checked: dict[str, str] = {}
     for name, text in settings.sqs.items():
         field = f"$.sqs.{name[:100]}"
         if attributes.is_bookkeeping(name, text):
             continue
         if name in _NATIVE:
-            yield _ignored(name)
+            yield invalid(field, "it has no effect here", f"Set {_NATIVE[name].removesuffix('_ms')} instead.")
             continue
         try:
             checked |= attributes.check_attributes({name: text}, fifo=settings.fifo)

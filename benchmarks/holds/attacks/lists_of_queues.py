@@ -11,7 +11,7 @@ QUEUES = 500
 
 async def attack(node: Watched) -> None:
     labels = {f"{number:02}": "x" * 240 for number in range(50)}
-    sqs = {f"{number:03}": "x" * 45 for number in range(256)}
+    sqs = {"KmsMasterKeyId": "x" * 12_000}
     messages = [{"body": "x", "priority": priority} for priority in range(10)]
 
     async def fill(first: int) -> None:

@@ -57,7 +57,7 @@ def test_large_payload_samples_run_and_leave_nothing_behind(client, programs, pa
     assert programs.run("-c", sample) == "5000000\n"
     assert (client.queue("scans").peek(), keys(payloads)) == ([], [])
     (rule,) = payloads.s3.get_bucket_lifecycle_configuration(Bucket=payloads.BUCKET)["Rules"]
-    assert rule["Expiration"]["Days"] * 86_400_000 > 2 * client.queue("scans").info()["settings"]["retention_ms"]
+    assert rule["Expiration"]["Days"] * 86_400_000 > 2 * client.queue("scans").info()["settings"]["retention_ms"] > 0
 
 
 def test_large_payload_of_a_dead_letter_stays_for_the_redrive(payloads, scans):

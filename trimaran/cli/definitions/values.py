@@ -11,8 +11,9 @@ from decimal import Decimal
 from difflib import get_close_matches
 from typing import Any
 
-from trimaran.api.input.values import parse_bool, parse_count, parse_duration_ms, parse_size, require_unit
+from trimaran.api.input.values import parse_bool, parse_count, parse_size
 from trimaran.cli.definitions.resources import Fields, Variable
+from trimaran.common.durations import parse_duration_ms, require_unit
 from trimaran.storage.operations.topics import GROUP_SCOPE, SCOPE_LABEL
 
 NESTING_MAX = 100

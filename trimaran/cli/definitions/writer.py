@@ -8,8 +8,9 @@ from typing import Any
 
 import msgspec
 
-from trimaran.api.input.values import format_duration, format_size
+from trimaran.api.input.values import format_size
 from trimaran.cli.definitions.resources import NESTED_DEFAULTS, Fields, KeyPath, Resource, Variable
+from trimaran.common.durations import format_duration
 
 _encode = msgspec.json.Encoder(decimal_format="number").encode
 _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")

@@ -5,8 +5,8 @@ from typing import Annotated
 
 from cyclopts import Parameter, Token
 
-from trimaran.api.input.values import format_duration, parse_duration_ms
 from trimaran.cli.terminal import DEFAULT_URL as DEFAULT_URL
+from trimaran.common.durations import format_duration, parse_duration_ms
 
 Url = Annotated[
     str,

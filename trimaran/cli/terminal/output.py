@@ -13,8 +13,8 @@ from typing import Any, Literal
 
 from trimaran.api.input.secret_values import hide_secrets
 from trimaran.api.input.text import BYTE_ORDER_MARK
-from trimaran.api.input.values import format_duration
 from trimaran.cluster.runtime.journal import is_journal, with_priority
+from trimaran.common.durations import format_duration
 from trimaran.storage.limits import FILTER_NESTING_MAX
 
 UNFOLDED_NAME_MAX = 32
