@@ -116,7 +116,7 @@ async def test_values_without_effect_are_applied_with_a_warning(operator):
     text = 'schedules.s = { queue = "z", every = "1h", message.body = "ü" }\n'
     text += 'queues.a.dead_letter_queue = "z"\n[queues.z]\n'
     await operator.apply(text)
-    text += 'dead_letters_from = []\nbody_bytes_max = 1\n'
+    text += "dead_letters_from = []\nbody_bytes_max = 1\n"
     assert "Applied." in await operator.apply(text + """[topics.t]\nsns.DeliveryPolicy = '{"htp": {}}'""")
     assert re.findall(r"warning: .*toml:(\d)", operator.err) == ["1", "2", "7"]
 

@@ -78,7 +78,7 @@ def create(
     topic: Topic,
     /,
     *,
-    fifo: Annotated[bool, Parameter(help="Create a FIFO topic, whose messages have groups.")] = False,
+    fifo: Annotated[bool, Parameter(help="Create a FIFO topic, whose messages have groups. NAME.fifo is one.")] = False,
 ) -> Result:
     """Create a topic, unless it exists.
 
@@ -86,7 +86,7 @@ def create(
     trimaran topics create orders
     ```
     """
-    response = client.request("PUT", path_of("topic", topic), {"fifo": fifo}, returns=TopicPutOut)
+    response = client.request("PUT", path_of("topic", topic), {"fifo": True} if fifo else {}, returns=TopicPutOut)
     done = "is created" if response["changed"] else "already exists"
     return Result(response, f"topic {printable(topic)} {done}")
 

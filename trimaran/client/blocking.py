@@ -326,7 +326,7 @@ class Topic(Generic[T]):
         result: AsyncTopic[T] = self._client.core.topic(self.name, self._body_type)  # type: ignore[arg-type]
         return result
 
-    def create(self, *, fifo: bool = False) -> Self:
+    def create(self, *, fifo: bool | None = None) -> Self:
         """Create the topic if it does not exist."""
         LOOP.run(self.core.create(fifo=fifo))
         return self

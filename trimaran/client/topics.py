@@ -32,9 +32,9 @@ class AsyncTopic(Generic[T]):
         self.codec = BodyCodec(body_type)
         self.path = f"/v1/topics/{quote(name, safe='')}"
 
-    async def create(self, *, fifo: bool = False) -> Self:
-        """Create the topic if it does not exist, and return this handle. `fifo` selects a FIFO topic."""
-        await self.client.nodes.request("PUT", self.path, {"fifo": True} if fifo else {}, by_program=True)
+    async def create(self, *, fifo: bool | None = None) -> Self:
+        """Create the topic if it does not exist, and return this handle. `fifo` is the default for `NAME.fifo`."""
+        await self.client.nodes.request("PUT", self.path, {} if fifo is None else {"fifo": fifo}, by_program=True)
         return self
 
     async def subscribe(
