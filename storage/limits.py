@@ -407,6 +407,12 @@ CALENDAR_STEPS_MAX = 256
 SCHEDULE_LATE_MS = 60 * 1000
 """A run that is later than this counts as missed. It is longer than any failover, so a failover skips no run."""
 
+SCHEDULE_RETRY_MS_MIN = 1000
+"""The pause after the first refusal of a schedule's run. It doubles with each further refusal in a row."""
+
+SCHEDULE_RETRY_MS_MAX = 15 * 1000
+"""The longest such pause. It is far below `SCHEDULE_LATE_MS`, so that a pause alone makes no run count as missed."""
+
 SCHEDULE_PERIODS_MAX = 32
 """The maximum number of time ranges in `TrackedSchedule.done`, where a schedule records which runs it has completed. An
 unbroken series of runs takes only one range. A new range begins only after a gap in the runs.

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     )
     from trimaran.client.messages import AsyncMessage
     from trimaran.client.queues import AsyncQueue
+    from trimaran.client.redriven import Redriven
     from trimaran.client.schedules import AsyncSchedule
     from trimaran.client.sent import Duplicate, Published
     from trimaran.client.topics import AsyncTopic
@@ -59,6 +60,7 @@ __all__ = [
     "NotFound",
     "Published",
     "Queue",
+    "Redriven",
     "RetryLater",
     "Schedule",
     "TemporaryKey",
@@ -75,6 +77,7 @@ _MODULES = {
     "trimaran.client.credentials": ("TemporaryKey",),
     "trimaran.client.messages": ("AsyncMessage",),
     "trimaran.client.queues": ("AsyncQueue",),
+    "trimaran.client.redriven": ("Redriven",),
     "trimaran.client.schedules": ("AsyncSchedule",),
     "trimaran.client.sent": ("Duplicate", "Published"),
     "trimaran.client.topics": ("AsyncTopic",),

@@ -130,7 +130,7 @@ def occurrence(
         # The node that accepted the schedule may have other time zones or another parser.
         reason = (
             f"the leader cannot parse this schedule ({error}): upgrade Trimaran and tzdata on every node. If the "
-            "error then stays, delete the schedule and create it again"
+            "schedule then has no next occurrence, delete it and create it again"
         )
         return FireSchedule(schedule.name, schedule.version, due_ms, next_ms=NEVER, error=reason), 1
 

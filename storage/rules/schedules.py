@@ -22,7 +22,7 @@ import msgspec
 from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.levels import PAST_RUNS_LEVEL, SCHEDULE_DEDUP_LEVEL, SCHEDULE_RETRIES_LEVEL
-from trimaran.storage.limits import SCHEDULE_PERIODS_MAX, SCHEDULES_MAX
+from trimaran.storage.limits import SCHEDULE_PERIODS_MAX, SCHEDULE_RETRY_MS_MAX, SCHEDULE_RETRY_MS_MIN, SCHEDULES_MAX
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.publish import Publish, originals_of
@@ -47,11 +47,6 @@ from trimaran.storage.rules.publish import current_targets, publish
 from trimaran.storage.rules.send import send
 from trimaran.storage.work import owners, usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
-
-RETRY_MS_MIN = 1000
-"""The pause after the first refusal of a run. It doubles with each further refusal in a row."""
-RETRY_MS_MAX = 15_000
-"""The longest pause. It is far below `SCHEDULE_LATE_MS`, so that a pause alone makes no run count as missed."""
 
 
 def apply(work: UnitOfWork, operation: ScheduleOperation) -> Outcome:
@@ -182,7 +177,7 @@ def fire_schedule(work: UnitOfWork, operation: FireSchedule, bodies: EntryBlock)
     what = _send(work, schedule, operation, bodies)
     if what == "refused" and work.level >= SCHEDULE_RETRIES_LEVEL:
         pause_ms = 2 * (work.now_ms - last_error_ms) if schedule.retry_ms else 0
-        schedule.retry_ms = work.date_ms + min(max(pause_ms, RETRY_MS_MIN), RETRY_MS_MAX)
+        schedule.retry_ms = work.date_ms + min(max(pause_ms, SCHEDULE_RETRY_MS_MIN), SCHEDULE_RETRY_MS_MAX)
     else:
         _advance(schedule, operation, done)
     _write(work, schedule)

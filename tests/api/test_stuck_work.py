@@ -156,7 +156,7 @@ async def test_failing_schedule_is_reported_with_its_cause_until_it_succeeds(nod
     problem = (await found(node))["schedule-failing"]
     assert (problem["schedule"], problem["command"]) == ("report", "trimaran queues create gone")
     assert (await scrape(node)).count("trimaran_schedule_failing{") == 1
-    await ask(node, "PUT", "/v1/queues/gone", {"messages_max": 1})
+    await ask(node, "PUT", "/v1/queues/gone", {"messages_max": 2})  # for the retried run and the next one
     node.client.pass_time(MINUTE_MS)
     assert "schedule-failing" not in await found(node)
     node.client.pass_time(MINUTE_MS)

@@ -72,6 +72,16 @@ def test_redrive_moves_only_matching_dead_letters(client: TestClient, dead: Queu
     assert dead.dead_letter_counts() == {"no wind": 1, "timeout": 1}
 
 
+def test_redrive_tells_what_stays_behind(client: TestClient, dead: Queue[dict[str, int]]) -> None:
+    review = client.queue("review").create()
+    dead.send({"number": 9})
+    assert len(dead.receive_batch(1)) == 1
+    moved = dead.redrive(to=review)
+    assert (moved > 0, moved.held, moved.skipped) == (True, 1, 1)
+    moved = dead.redrive(to=review, include_ready=True)
+    assert (moved, moved.skipped) == (1, 0)
+
+
 def test_redrive_that_stops_early_raises_conflict(client: TestClient, dead: Queue[dict[str, int]]) -> None:
     with pytest.raises(Conflict, match="redrive 1 of dead was stopped"):
         dead.redrive(to=client.queue("small").create(messages_max=1))

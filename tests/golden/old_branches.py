@@ -12,7 +12,7 @@ from tests.golden.directed import DAY_MS, MINUTE_MS, START_MS, Writer
 from tests.golden.in_release import replay_in_release
 from tests.releases.checkout import RELEASES
 from trimaran.storage import records
-from trimaran.storage.operations import backup, queues, redrive
+from trimaran.storage.operations import backup, queues, redrive, schedules
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.aws import CreateSigningKey
 from trimaran.storage.operations.key_record import RequireEncryption
@@ -24,6 +24,7 @@ from trimaran.storage.operations.settle import Claim, Nack
 from trimaran.storage.operations.shards import operations as shards
 from trimaran.storage.operations.timers import SetCalendar
 from trimaran.storage.operations.workflows.commands import PlannedNode, UploadWorkflow
+from trimaran.storage.options import Plan
 from trimaran.storage.records.push import PushSettings
 from trimaran.storage.records.shards import ShardMap, Step
 from trimaran.storage.settings import QueueSettings
@@ -59,6 +60,15 @@ def _redriven_ttl() -> Writer:
     log.do(redrive.StepRedrive(log.number("q"), 1, 0, [(1, 1)], 1), session=0)
     log.after(20_000)
     log.do(Receive("q", 1, 1000, 2))
+    return log
+
+
+def _repeated_runs() -> Writer:
+    log = Writer("below level 13, a schedule's run that is a duplicate counts as sent")
+    log.queue("q", dedup_by="content", dedup_window_ms=MINUTE_MS)
+    log.do(schedules.PutSchedule("s", Plan("q", b"body 0", every_ms=1000)))
+    log.do(schedules.FireSchedule("s", 1, 0, START_MS, START_MS - 1000), session=0)
+    log.do(schedules.FireSchedule("s", 1, START_MS, START_MS + 1000, START_MS), session=0)
     return log
 
 
@@ -128,6 +138,7 @@ def _early_dedup() -> Writer:
 CASES = (_future_backup, _expired_dead_letter, _redriven_ttl, _copied_signing_key)
 CASES += (_subscription_queue_names, _early_operations, _early_values)
 CASES += (_early_dedup,)
+CASES += (_repeated_runs,)
 
 
 def record(script: logs.Script) -> logs.Log:

@@ -16,6 +16,7 @@ from trimaran.client.messages import AsyncMessage, AsyncTransaction, BaseMessage
 from trimaran.client.options import Changes, Duration, Options, PushOptions, Settings
 from trimaran.client.queues import SECRET_OVERLAP_S, AsyncQueue
 from trimaran.client.receiver import Receiver
+from trimaran.client.redriven import Redriven
 from trimaran.client.schedules import AsyncSchedule, ScheduleOptions
 from trimaran.client.sent import Published, message_ids, read_published
 from trimaran.client.subscription import WAIT_S, receive_params
@@ -246,11 +247,19 @@ class Queue(Generic[T]):
         where: Mapping[str, Any] | None = None,
         where_body: Mapping[str, Any] | None = None,
         per_second: int | None = None,
-    ) -> int:
+        include_ready: bool = False,
+    ) -> Redriven:
         """Move dead letters back for redelivery. Waits for completion, and returns the number moved."""
         core = None if to is None else to.core
         return LOOP.run(
-            self.core.redrive(to=core, reason=reason, where=where, where_body=where_body, per_second=per_second)
+            self.core.redrive(
+                to=core,
+                reason=reason,
+                where=where,
+                where_body=where_body,
+                per_second=per_second,
+                include_ready=include_ready,
+            )
         )
 
     def why(self, message_id: int) -> list[dict[str, Any]]:

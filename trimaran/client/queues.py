@@ -28,6 +28,7 @@ from trimaran.client.options import (
     milliseconds,
 )
 from trimaran.client.receiver import Receiver
+from trimaran.client.redriven import Redriven
 from trimaran.client.sent import message_ids
 from trimaran.client.subscription import WAIT_S, receive_params
 from trimaran.client.tracing import TRACE_ATTRIBUTES, current_trace, with_current_trace
@@ -228,7 +229,8 @@ class AsyncQueue(BaseQueue[T]):
         where: Mapping[str, Any] | None = None,
         where_body: Mapping[str, Any] | None = None,
         per_second: int | None = None,
-    ) -> int:
+        include_ready: bool = False,
+    ) -> Redriven:
         """Move dead letters back for redelivery. Waits for completion, and returns the number moved.
 
         The redrive runs in the cluster, and continues if this program exits.
@@ -239,6 +241,7 @@ class AsyncQueue(BaseQueue[T]):
             where: Move only messages whose attributes match this filter.
             where_body: Move only messages whose JSON body matches this filter.
             per_second: The maximum number of messages to move per second.
+            include_ready: With `to`, also move ready messages that are not dead letters.
 
         Raises:
             Conflict: The redrive stopped early, for example because a destination is full.
@@ -249,7 +252,8 @@ class AsyncQueue(BaseQueue[T]):
             "filter": {name: each for name, each in filters.items() if each},
             "rate": None if per_second is None else {"messages": per_second, "burst": max(1, per_second // 10)},
         }
-        task = (await self.post("redrive", params)).document
+        ready = {"include_ready": True} if include_ready else {}
+        task = (await self.post("redrive", params | ready)).document
         while task["state"] == "running":
             await asyncio.sleep(REDRIVE_POLL_S)
             task = (await self.client.nodes.request("GET", f"{self.path}/redrive/{task['task']}")).document
@@ -257,7 +261,10 @@ class AsyncQueue(BaseQueue[T]):
             moved = "1 message" if task["moved"] == 1 else f"{task['moved']} messages"
             detail = f"redrive {task['task']} of {self.name} was {task['state']} after {moved}"
             raise Conflict(409, {"type": f"redrive-{task['state']}", "detail": detail, **task.get("cause", {})})
-        return int(task["moved"])
+        redriven = Redriven(task["moved"])
+        redriven.held = task["held"]
+        redriven.skipped = task.get("skipped", 0)
+        return redriven
 
     async def retry(self, message_id: int) -> tuple[str, int]:
         """Move one dead letter of this queue back to its source queue. Return that queue's name and the id there.

@@ -12,7 +12,7 @@ from trimaran.cluster.leader import schedules as occurrences
 from trimaran.cluster.leader.cron import parse_cron, parse_every
 from trimaran.cluster.leader.schedules import last_until
 from trimaran.storage.keys import schedule_key
-from trimaran.storage.limits import SCHEDULE_LATE_MS
+from trimaran.storage.limits import SCHEDULE_LATE_MS, SCHEDULE_RETRY_MS_MAX
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.messages import Browse, MessageList
@@ -208,7 +208,7 @@ def test_refused_occurrence_is_retried_until_the_next_one_and_then_counts_as_mis
     go_to(first_ms)
     go_to(first_ms + (hours * hour_ms or hour_ms // 2))
     cluster.do(PutQueue("late", QueueSettings()))
-    wait_for(cluster, rules.RETRY_MS_MAX / 1000)
+    wait_for(cluster, SCHEDULE_RETRY_MS_MAX / 1000)
     assert sent(cluster, "late") == [first_ms + hour * hour_ms for hour in sent_hours]
 
 

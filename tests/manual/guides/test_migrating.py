@@ -298,6 +298,7 @@ def test_moved_dead_letters_are_redriven_only_with_a_destination(old, sqs, clien
     url = sqs.create_queue(QueueName="old-dead")["QueueUrl"]
     sqs.send_message(QueueUrl=url, MessageBody="failed")
     dead = client.queue("orders-dead").create()
+    client.request("PATCH", "/v1/queues/orders", {"dead_letter_queue": "orders-dead"})  # as in step 1
     programs.start("sqs_bridge.py", url, "orders-dead")
     programs.wait_until(lambda: bodies(dead) == ["failed"])
     assert not run(["redrive", "start", "orders-dead", "--wait", "--url", client.url])

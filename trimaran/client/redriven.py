@@ -1,0 +1,16 @@
+"""The result of a redrive, which also tells what has stayed behind."""
+
+from __future__ import annotations
+
+
+class Redriven(int):
+    """The number of messages that a redrive has moved.
+
+    Attributes:
+        held: The number of matching messages that stayed because they were leased.
+        skipped: The number of matching messages that stayed for another reason, mostly because they are not dead
+            letters. It is 0 on a cluster below level 13.
+    """
+
+    held: int
+    skipped: int
