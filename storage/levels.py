@@ -144,6 +144,9 @@ REPLACEMENTS_LEVEL = 13
 
 NEEDED_QUEUES_LEVEL = 13
 """A subscription can refuse publishes while its queue is missing (`storage.rules.publish`)."""
+WORKFLOW_DIGESTS_LEVEL = 13
+"""A workflow's nodes have digests, so that its id is refused for other content (`storage.rules.workflows.upload`)."""
+
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

@@ -5,6 +5,7 @@ Cl CATALOG STATUS NUMBER   -         the workflows of a catalog, by status
 Ci ID                      u32       workflow id → workflow number
 Cw NUMBER                  Workflow
 Cn NUMBER NODE             Node      a step, a chain or a group, numbered in pre-order
+Cd NUMBER NODE             bytes     the digests of the nodes that one operation has uploaded, from NODE on
 Ca NUMBER NODE             -         the agenda: the node has members to start, or its end to report to its parent
 Cf NUMBER STATE NODE       -         a step that is dead or has failed
 Cb NAME 0xff NUMBER NODE   -         a step that is blocked, because the queue NAME is full, over a quota or missing
@@ -26,6 +27,8 @@ CATALOGS = b"Cq"
 STEP_KEY_PREFIX = "workflow/"
 """The message of a step has the key `workflow/ID/NODE`."""
 NO_NODE = -1
+DIGEST_BYTES = 8
+"""The size of a node's digest. It is only compared with that of one other node."""
 
 Kind = Literal["step", "chain", "group"]
 Ending = Literal["succeeded", "failed", "cancelled", "expired"]
@@ -186,6 +189,11 @@ def workflow_key(number: int) -> bytes:
 def node_key(number: int, node: int) -> bytes:
     """Key of a node."""
     return b"Cn" + number.to_bytes(4) + node.to_bytes(4)
+
+
+def digests_prefix(number: int) -> bytes:
+    """Prefix of the digests of a workflow's nodes."""
+    return b"Cd" + number.to_bytes(4)
 
 
 def agenda_prefix(number: int) -> bytes:

@@ -137,6 +137,7 @@ def scripts() -> list[Script]:
     cases += (_refused_and_repeated_runs, _selective_redrives)
     cases += (_default_dedup_and_replacements, _needed_queues)
     cases += (_unlimited_retention, _used_ids)
+    cases += (_workflow_digests,)
     return [case().script for case in cases]
 
 
@@ -563,6 +564,20 @@ def _interrupted_workflows() -> Writer:
     log.do(queues.DeleteQueue("q"), CancelWorkflow("small", "evicted"))
     log.after(0, steps_max=2)
     log.after(0)
+    return log
+
+
+def _workflow_digests() -> Writer:
+    log, step = Writer("workflow digests"), PlannedNode("step", queue="q")
+    log.do(RaiseLevel(13))
+    log.queue("q")
+    nodes = [PlannedNode("chain", 3), step, step, step]
+    for first, contents in ((0, "ab"), (0, "ax"), (2, "c"), (3, "d"), (0, "abcd"), (1, "xc"), (0, "abcx")):
+        digests = "".join(8 * each for each in contents).encode()
+        log.do(msgspec.structs.replace(_upload("w", *nodes[first:][: len(contents)], first=first), digests=digests))
+    log.do(CancelWorkflow("q", "w"))
+    for _ in range(2):
+        log.after(15 * DAY_MS)
     return log
 
 

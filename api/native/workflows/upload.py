@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from hashlib import blake2b
 from typing import Annotated
 
 import msgspec
@@ -13,7 +14,7 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn, encode_message
 from trimaran.api.gateway.message_options import check_text, read_runs
 from trimaran.api.gateway.submit import ENVELOPE_BYTES, submit, submitter_of
-from trimaran.api.gateway.tracing import Trace, trace_of
+from trimaran.api.gateway.tracing import TRACE_ATTRIBUTES, Trace, trace_of
 from trimaran.api.http.fields import Count, QueueName, describe, text
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, invalid, refused
@@ -35,9 +36,13 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused, WorkflowFault
 from trimaran.storage.operations.workflows.commands import PlannedNode, UploadWorkflow
 from trimaran.storage.operations.workflows.queries import GetWorkflow
+from trimaran.storage.options import Options
+from trimaran.storage.properties import decode_properties
+from trimaran.storage.records.workflows import DIGEST_BYTES
 from trimaran.storage.rights import Right
 
 TIMEOUT_MS = 10 * 60 * 1000
+_PLAIN = Options()
 _PLACE = "$.nodes[{position}]"
 _REMEDIES = {
     WorkflowFault.TOO_MANY_QUEUES: f"Use at most {WORKFLOW_QUEUES_MAX} queues, or split the workflow.",
@@ -133,20 +138,46 @@ async def _encode(
     given: Sequence[WorkflowNodeIn | PackedWorkflowNodeIn] = params.nodes
     nodes = []
     messages = []
+    digests = []
     for position, node in enumerate(given):
         if time_slice.is_used_up():
             await time_slice.wait_for_next()
         place = _PLACE.format(position=position)
         nodes.append(_planned(node, place, queue))
+        message = b"", b""
         if node.message is not UNSET:
-            messages.append(encode_message(node.message, f"{place}.message", "", trace))
-    operation = UploadWorkflow(queue, workflow, params.first, nodes, params.timeout_ms, params.name, params.total_bytes)
+            messages.append(message := encode_message(node.message, f"{place}.message", "", trace))
+        digests.append(_digest(nodes[-1], *message))
+    operation = UploadWorkflow(
+        queue,
+        workflow,
+        params.first,
+        nodes,
+        params.timeout_ms,
+        params.name,
+        params.total_bytes,
+        digests=b"".join(digests),
+    )
     block = encode_block(messages)
     if len(block) + len(msgspec.msgpack.encode(operation)) > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
         if trace:  # the messages may fit without it
             return await _encode(queue, workflow, params, {})
         raise too_large(OPERATION_BYTES_MAX)
     return operation, block
+
+
+def _digest(node: PlannedNode, body: bytes, encoded_properties: bytes) -> bytes:
+    """Return the digest of a node's content. Digests are stored, so a later release must compute the same.
+
+    It omits what a retry may change: the trace, the order of the attributes, and the request's media type.
+    """
+    properties = decode_properties(encoded_properties)
+    attributes = {name: value for name, value in properties.attributes.items() if name not in TRACE_ATTRIBUTES}
+    given = msgspec.structs.asdict(node.options or _PLAIN)
+    options = {name: value for name, value in given.items() if value != getattr(_PLAIN, name)}
+    place = node.kind, node.descendants, node.allows_failures, node.queue, node.name
+    content = place, options, properties.binary, attributes, properties.types, body
+    return blake2b(msgspec.msgpack.encode(content, order="deterministic"), digest_size=DIGEST_BYTES).digest()
 
 
 async def _authorize_stored_parts(request: web.Request, part: UploadWorkflow) -> None:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+from typing import Self
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN, WORKFLOW_DIGESTS_LEVEL
 from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     HOLD_MS_MAX,
@@ -18,7 +20,7 @@ from trimaran.storage.operations.command import Command, Done, distinct
 from trimaran.storage.operations.settle import Ack, Claim
 from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope, management_traits, send_traits
 from trimaran.storage.options import Options
-from trimaran.storage.records.workflows import Kind
+from trimaran.storage.records.workflows import DIGEST_BYTES, Kind
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QUEUE_NAME
 
@@ -85,6 +87,16 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
     total_bytes: int = 0
     """An estimate of the size of all its messages, so that a quota can refuse the first part."""
     sender: str = ""
+    digests: bytes = b""
+    """A digest of each node's content, which tells a retry from another workflow with the same id. May be empty."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return max(super().level_required_by_values, WORKFLOW_DIGESTS_LEVEL if self.digests else LEVEL_MIN)
+
+    def without_optional_values(self) -> Self:
+        plain = super().without_optional_values()
+        return msgspec.structs.replace(plain, digests=b"") if self.digests else plain
 
     @property
     def steps(self) -> list[PlannedNode]:
@@ -99,6 +111,7 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
             and 0 <= self.first < WORKFLOW_NODES_MAX
             and 0 < len(self.nodes) <= BATCH_MESSAGES_MAX
             and self.total_bytes >= 0
+            and len(self.digests) in (0, DIGEST_BYTES * len(self.nodes))
             and 0 < self.timeout_ms <= HOLD_MS_MAX
             and fits(self.name, WORKFLOW_NAME_BYTES_MAX)
             and all(node.is_valid for node in self.nodes)

@@ -5,7 +5,15 @@ from __future__ import annotations
 from trimaran.storage import keys
 from trimaran.storage.limits import HISTORY_MS, WORKFLOW_KEPT_BYTES_MAX, WORKFLOW_KEPT_MS_MIN
 from trimaran.storage.operations.messages import CancelMessage
-from trimaran.storage.records.workflows import Node, NodeState, Phase, catalog_key, listing_prefix, node_key
+from trimaran.storage.records.workflows import (
+    Node,
+    NodeState,
+    Phase,
+    catalog_key,
+    digests_prefix,
+    listing_prefix,
+    node_key,
+)
 from trimaran.storage.rules.messages import cancel_message
 from trimaran.storage.rules.workflows import contents
 from trimaran.storage.work import usage
@@ -66,6 +74,7 @@ def delete_next(work: UnitOfWork, workflow: OpenWorkflow) -> None:
         _remove_message(work, workflow, node)
     workflow.unindex(node)
     workflow.unschedule(node)
+    work.state.delete(digests_prefix(workflow.record.number) + keys.u32(node.number))
     work.state.delete(node_key(workflow.record.number, node.number))
 
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from trimaran.storage import records
+from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import (
     WORKFLOW_DEPTH_MAX,
     WORKFLOW_QUEUES_MAX,
@@ -14,7 +15,17 @@ from trimaran.storage.operations.command import distinct
 from trimaran.storage.operations.refusals import Refused, WorkflowFault
 from trimaran.storage.operations.workflows.commands import PlannedNode, UploadWorkflow, WorkflowUploaded
 from trimaran.storage.records import Queue
-from trimaran.storage.records.workflows import NO_NODE, Catalog, Node, NodeState, Phase, Workflow, catalog_key
+from trimaran.storage.records.workflows import (
+    DIGEST_BYTES,
+    NO_NODE,
+    Catalog,
+    Node,
+    NodeState,
+    Phase,
+    Workflow,
+    catalog_key,
+    digests_prefix,
+)
 from trimaran.storage.rules.batches import PLAIN, EntryBlock, ParsedBlock, read_block
 from trimaran.storage.rules.registrations import record_seen
 from trimaran.storage.rules.workflows import contents, progress
@@ -27,7 +38,7 @@ from trimaran.storage.work.workflows import OpenWorkflow, find_catalog, find_wor
 def upload(work: UnitOfWork, operation: UploadWorkflow, bodies: EntryBlock) -> WorkflowUploaded | Refused:
     """Store some nodes of a workflow, and start it if they are the last."""
     record = find_workflow(work.state, operation.workflow)
-    if (decided := _check_position(record, operation)) is not None:
+    if (decided := _check_position(work.state, record, operation)) is not None:
         if record is not None and record.phase is Phase.UPLOADING and not isinstance(decided, Refused):
             # A client abandons an upload by repeating a part with a short timeout.
             with OpenWorkflow(work, record):
@@ -56,6 +67,8 @@ def upload(work: UnitOfWork, operation: UploadWorkflow, bodies: EntryBlock) -> W
         record.uploaded += len(operation.nodes)
         record.cursor = NO_NODE if tree.parent is None else tree.parent.number
         record.steps[NodeState.WAITING] += count
+        if operation.digests:
+            work.state.put(digests_prefix(record.number) + keys.u32(operation.first), operation.digests)
         for node in tree.changed.values():
             workflow.put(node)
         for position, step in enumerate(node for node in tree.changed.values() if node.kind == "step"):
@@ -67,12 +80,16 @@ def upload(work: UnitOfWork, operation: UploadWorkflow, bodies: EntryBlock) -> W
     return WorkflowUploaded(record.uploaded, record.size)
 
 
-def _check_position(record: Workflow | None, operation: UploadWorkflow) -> WorkflowUploaded | Refused | None:
+def _check_position(
+    state: State, record: Workflow | None, operation: UploadWorkflow
+) -> WorkflowUploaded | Refused | None:
     """Return the outcome, unless these nodes are the next ones."""
     first = operation.first
     if record is None:
         return Refused(refusals.WORKFLOW_NOT_FOUND) if first else None
     if record.queues[0] != operation.queue or (not first and record.size != 1 + operation.nodes[0].descendants):
+        return Refused(refusals.WORKFLOW_EXISTS)
+    if operation.digests and _has_other_nodes(state, record, operation):
         return Refused(refusals.WORKFLOW_EXISTS)
     if first + len(operation.nodes) <= record.uploaded or record.is_cancelled:
         return WorkflowUploaded(record.uploaded, record.size)
@@ -80,6 +97,22 @@ def _check_position(record: Workflow | None, operation: UploadWorkflow) -> Workf
         stored = f"{record.uploaded} of the workflow's {record.size} nodes are stored"
         return Refused(refusals.WORKFLOW_INVALID, detail=f"{WorkflowFault.OUT_OF_ORDER.value}: {stored}")
     return None
+
+
+def _has_other_nodes(state: State, record: Workflow, operation: UploadWorkflow) -> bool:
+    """Whether a stored node differs from the operation's node with that number. A node without a digest never does."""
+    first = operation.first
+    end = min(first + len(operation.nodes), record.uploaded)
+    while end > first and (found := state.floor(digests_prefix(record.number), keys.u32(end - 1))) is not None:
+        key, digests = found
+        start = keys.read_u32(key[-4:])
+        stored = digests[DIGEST_BYTES * max(first - start, 0) :]
+        given = operation.digests[DIGEST_BYTES * max(start - first, 0) :]
+        size = min(len(stored), len(given))
+        if stored[:size] != given[:size]:
+            return True
+        end = start
+    return False
 
 
 class _Tree:

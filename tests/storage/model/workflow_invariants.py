@@ -27,7 +27,7 @@ def check_workflows(store: Store, timers: list[tuple[int, bytes, bytes]]) -> Non
         assert store.get(keys.queue_key(record.number)) is None
         required |= {key, *(stored.node_key(record.number, node.number) for node in nodes)}
         indexed = set(_index_keys(record, nodes))
-        allowed |= indexed
+        allowed |= indexed | {stored.digests_prefix(record.number) + u32(node.number) for node in nodes}
         if record.phase not in (Phase.UPLOADING, Phase.KEPT):
             allowed |= {b"Ca" + number + u32(node.number) for node in nodes}
         assert bool(record.due_ms) == (record.phase is not Phase.RUNNING or store.first(b"Ca" + number) is not None)

@@ -31,6 +31,9 @@ class Tree:
     def nodes(self) -> list[Tree]:
         return [self, *(node for member in self.members for node in member.nodes())]
 
+    def content(self) -> tuple[object, ...]:
+        return self.kind, len(self.nodes()), self.allows_failures, self.queue, self.body, self.options
+
     def outcome(self) -> str | None:
         """Return "succeeded" or "failed", or None until it has ended."""
         if self.kind == "step":
@@ -96,6 +99,11 @@ class NaiveWorkflow:
         if not self.is_uploaded:
             return "uploading"
         return "failed" if any(node.state == "dead" for node in self.nodes) else "running"
+
+    def conflicts_with(self, nodes: list[Tree], first: int) -> bool:
+        """Whether an upload of these nodes, from number `first` on, belongs to another workflow."""
+        pairs = zip(self.nodes[first : self.uploaded], nodes, strict=False)
+        return any(own.content() != other.content() for own, other in pairs)
 
     def due_steps(self) -> list[Tree]:
         """Return the steps that only a full or missing queue may hold back."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
+
 from msgspec.structs import replace
 
 from tests.storage.harness import at_level, tick
@@ -22,6 +24,7 @@ from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.operations.workflows.commands import CompleteStep, PlannedNode, UploadWorkflow
 from trimaran.storage.operations.workflows.queries import GetWorkflow
 from trimaran.storage.queries.answer import answer
+from trimaran.storage.records.workflows import DIGEST_BYTES
 from trimaran.storage.settings import DAY_MS, QueueSettings
 
 UPLOAD_TIMEOUT_MS = 5000
@@ -39,7 +42,8 @@ def upload_of(root: Tree, name="w", queue="q", first=0, count=1000) -> tuple[Upl
         for each in nodes
     ]
     block = block_of(*(node.body for node in nodes if node.kind == "step"))
-    return UploadWorkflow(queue, name, first, planned, UPLOAD_TIMEOUT_MS), block
+    digests = b"".join(sha256(repr(node.content()).encode()).digest()[:DIGEST_BYTES] for node in nodes)
+    return UploadWorkflow(queue, name, first, planned, UPLOAD_TIMEOUT_MS, digests=digests), block
 
 
 class Shard:

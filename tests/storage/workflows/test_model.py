@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from copy import deepcopy
 from random import Random
 
 import pytest
@@ -24,7 +25,13 @@ from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.redrive import RetryDeadLetter, StartRedrive, StepRedrive
-from trimaran.storage.operations.refusals import MALFORMED, WORKFLOW_CANCELLED, WORKFLOW_NOT_FOUND, Refused
+from trimaran.storage.operations.refusals import (
+    MALFORMED,
+    WORKFLOW_CANCELLED,
+    WORKFLOW_EXISTS,
+    WORKFLOW_NOT_FOUND,
+    Refused,
+)
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.operations.timers import RunTimers
@@ -203,6 +210,16 @@ class Comparison(Shard):
             self.do(*part)
         if not model.uploaded:
             del self.workflows[name]
+        else:
+            self.upload_again(name, model)
+
+    def upload_again(self, name, model):
+        """Repeat any range of the stored nodes, perhaps after changing one node of the workflow."""
+        root, first = deepcopy(model.root), self.random.randrange(model.uploaded)
+        self.pick(*root.nodes()).body += self.pick(b"", b"other")
+        count = self.random.randint(1, model.uploaded - first)
+        outcome = self.do(*upload_of(root, name, model.queue, first, count))
+        assert (outcome == Refused(WORKFLOW_EXISTS)) == model.conflicts_with(root.nodes()[first:][:count], first)
 
     def lease(self, queue):
         claims = self.receive(queue, self.pick(1, 3), filter=self.pick("", "", "", '{"x": [{"exists": false}]}'))

@@ -257,7 +257,7 @@ def test_workflow_operations_with_invalid_values_change_nothing(tmp_path, reques
         *([replace(leaf, queue=name)] for name in ("", "missing", "x" * 1000)),
         *([PlannedNode("group", size), leaf] for size in (-1, 2**32)),
     ]
-    invalid = [replace(valid, nodes=nodes) for nodes in trees]
+    invalid = [replace(valid, nodes=nodes, digests=b"") for nodes in trees] + [replace(valid, digests=b"short")]
     for number in (-1, 2**63, 2**64 - 1):
         invalid += [replace(valid, first=number), replace(valid, timeout_ms=number)]
         invalid += [CompleteStep("q", number, 1), CompleteStep("q", 1, number)]
