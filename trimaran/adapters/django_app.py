@@ -181,6 +181,8 @@ class DjangoApp(App):
             if module_has_submodule(config.module, "tasks"):
                 try:
                     import_module(f"{config.name}.tasks")
-                except ImportError as error:
+                except ModuleNotFoundError as error:
                     # The module may be meant for another task framework, which is not installed.
+                    if (error.name or "").partition(".")[0] == config.name.partition(".")[0]:
+                        raise
                     log.warning("cannot import %s.tasks, so its schedules are not created: %r", config.name, error)

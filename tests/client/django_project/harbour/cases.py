@@ -3,6 +3,7 @@
 import logging
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from functools import partial
 from unittest import mock
 
 import pytest
@@ -169,6 +170,14 @@ class OptionTests(Case):
             task_options(attempts=2)(tasks.echo)
         with with_options(MODULES=[]):  # The rejected definition does not affect later backends.
             assert self.complete(tasks.echo.enqueue(1)).return_value == 1
+
+    def test_broken_tasks_module_stops_the_worker_unless_it_lacks_another_package(self):
+        importing = partial(mock.patch, "trimaran.adapters.django_app.import_module")
+        for error in (ImportError("cannot import name 'Order'"), ModuleNotFoundError(name="harbour.modles")):
+            with importing(side_effect=error), pytest.raises(ImportError):
+                backend.app.import_tasks()
+        with importing(side_effect=ModuleNotFoundError(name="celery")), self.assertLogs("trimaran", "WARNING"):
+            backend.app.import_tasks()
 
     def test_enqueue_timeout_is_passed_on(self):
         with with_options(ENQUEUE_TIMEOUT=2):
