@@ -20,6 +20,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from trimaran.client.sent import Duplicate, Published
 from trimaran.tasks import App, TaskFailed
 from trimaran.tasks.signature import Signature, UnknownCall, read_body
 from trimaran.testing import InMemoryCluster
@@ -229,6 +230,7 @@ def test_value_arrives_intact(hint, value, send):
         (set[Sms], [{"number": "1"}], {Sms("1")}),
         (tuple[str, float], (type("Markup", (str,), {})("a"), type("Float64", (float,), {})(1.5)), ("a", 1.5)),
         (list[str] | None, [ID], [str(ID)]),
+        (Any, [Duplicate(7), Published(["a"])], [7, ["a"]]),
         (Mail, {"to": "ann"}, Mail("ann")),
         (Note, {"text": "x"}, Note(text="x")),
         (Renamed, {"value": "a"}, Renamed(value="a")),

@@ -21,7 +21,7 @@ from uuid import UUID
 from msgspec import Raw
 from msgspec import inspect as types
 
-from trimaran.client.errors import TaskFailed
+from trimaran.client.sent import Duplicate, Published
 from trimaran.client.values.records import (
     extra_attributes,
     field_names,
@@ -148,7 +148,8 @@ def find_change(
     if is_record(type(received)) and isinstance(sent, dict):
         change = _find_change_of_conversion(sent, received, declared, path, check_untyped)
         return change and change._replace(is_in_conversion=True)
-    is_convertible = type(sent) is type(received) or declared is not None
+    # The client returns its own subclasses in place of an id or a list, so a program may pass them on unknowingly.
+    is_convertible = type(sent) in (type(received), Duplicate, Published) or declared is not None
     pairs: list[tuple[str, Any, Any, Any]]
     if is_record(type(received)):
         if type(sent) is not type(received):
@@ -238,7 +239,7 @@ def _is_same_scalar(sent: Any, received: Any) -> bool:
             return (sent.tzinfo, sent.fold, sent.isoformat()) == (received.tzinfo, received.fold, received.isoformat())
         return sent.isoformat() == received.isoformat()
     if type(sent) is type(received):
-        if isinstance(sent, Decimal | TaskFailed):
+        if isinstance(sent, Decimal | Exception):
             return str(sent) == str(received)
         return bool(sent == received or (sent != sent and received != received))  # NaN is not equal to itself.
     if isinstance(sent, int | float) and isinstance(received, int | float):
