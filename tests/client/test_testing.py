@@ -81,7 +81,8 @@ async def test_scrub_runs_in_memory() -> None:
     [("PUT", "n2", "no-raft-port"), ("PATCH", "test", "no-raft-port"), ("DELETE", "test", "last-voter")],
 )
 async def test_membership_change_is_refused_in_memory(method: str, member: str, error_type: str) -> None:
+    body = None if method == "DELETE" else {"address": "127.0.0.1:1"}
     async with InMemoryCluster() as client:
         with pytest.raises(Conflict) as raised:
-            await client.request(method, f"/v1/cluster/members/{member}", {"address": "127.0.0.1:1"})
+            await client.request(method, f"/v1/cluster/members/{member}", body)
     assert raised.value.error_type == error_type
