@@ -85,6 +85,7 @@ TIMER_BLOCKED_STEPS = b"I"
 TIMER_DELAYS = b"Z"
 TIMER_DATES = b"a"
 TIMER_SCHEDULES = b"j"
+TIMER_SWEEP = b"s"
 
 NUMBERED_TIMERS = frozenset(
     (
@@ -100,6 +101,7 @@ NUMBERED_TIMERS = frozenset(
         TIMER_QUEUE,
         TIMER_RANKS,
         TIMER_RATE,
+        TIMER_SWEEP,
         TIMER_TOPIC,
         TIMER_TOPIC_DEDUP,
         TIMER_WORKFLOW,
@@ -242,6 +244,16 @@ def group_chunk_prefix(number: int, group: str) -> bytes:
 def group_chunk_key(number: int, group: str, chunk_id: int) -> bytes:
     """Key that lists a chunk in its group's delivery order."""
     return b"g" + group_subject(number, group) + _U64.pack(chunk_id)
+
+
+def sweep_key(number: int) -> bytes:
+    """Key of the sweep that applies changed limits to a queue's messages."""
+    return b"g" + _U32.pack(number) + b"\xfe"  # no group's name has this length
+
+
+def rate_window_key(number: int, group: str) -> bytes:
+    """Key of the recent deliveries of a group, or of the whole queue if `group` is empty."""
+    return b"g" + _U32.pack(number) + b"\xff" + group.encode()  # nor this length
 
 
 def key_prefix(number: int, key: str) -> bytes:

@@ -146,7 +146,10 @@ NEEDED_QUEUES_LEVEL = 13
 """A subscription can refuse publishes while its queue is missing (`storage.rules.publish`)."""
 WORKFLOW_DIGESTS_LEVEL = 13
 """A workflow's nodes have digests, so that its id is refused for other content (`storage.rules.workflows.upload`)."""
-
+RATE_WINDOWS_LEVEL = 13
+"""A rate limit holds in every period, survives its change, and refunds released messages (`storage.work.limiters`)."""
+BACKLOG_LIMITS_LEVEL = 13
+"""Changed limits on groups and attempts apply to the messages that a queue holds (`storage.rules.backlog`)."""
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

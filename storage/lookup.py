@@ -13,6 +13,7 @@ from trimaran.storage.limits import CHUNK_MESSAGES_MAX, ENTRY_COST_MAX, ID_END
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.records.key_record import NO_RECORD, KeyRecord, decode_key_record
 from trimaran.storage.records.push import PushTarget, decode_push_target
+from trimaran.storage.records.queues import Sweep, decode_sweep
 from trimaran.storage.work.segments import slice_blocks
 
 
@@ -123,6 +124,12 @@ def read_key_record(state: State) -> KeyRecord:
     """Read the record of storage keys and seal keys. It is empty except in shard 0."""
     found = state.get(keys.KEY_RECORD)
     return NO_RECORD if found is None else decode_key_record(found)
+
+
+def find_sweep(state: State, queue: Queue) -> Sweep | None:
+    """Return the sweep that is applying changed limits to a queue's messages, or None."""
+    found = state.get(keys.sweep_key(queue.number))
+    return None if found is None else decode_sweep(found)
 
 
 def find_push_target(state: State, queue: str) -> PushTarget | None:

@@ -80,9 +80,10 @@ class Backoff(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 
 
 class Rate(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A rate limit: on average at most `messages` deliveries per `per_ms`, in bursts of up to `burst`.
+    """A rate limit: at most `messages` deliveries in any period of `per_ms`.
 
-    A `burst` of 0 means the same as `messages`.
+    With a `burst`, the rate is an average instead: up to `burst` deliveries at once, and then evenly spaced ones. The
+    rate of a redrive is always an average, and its `burst` defaults to `messages`.
     """
 
     messages: Annotated[int, Part("messages", (1, 1_000_000), hint="no limit")]

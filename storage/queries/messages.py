@@ -8,6 +8,7 @@ from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.base.wording import counted
 from trimaran.storage.block import StoredMessage, join
+from trimaran.storage.levels import read_level
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, KEY_BYTES_MAX, RECEIVE_BYTES_MAX
 from trimaran.storage.lookup import find_message, find_queue, read_messages, segments_after, state_of
 from trimaran.storage.operations.entry import Outcome
@@ -30,8 +31,9 @@ from trimaran.storage.queries import final_states
 from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.rules import filter_indexes
-from trimaran.storage.work import rates, tracebacks
+from trimaran.storage.work import tracebacks
 from trimaran.storage.work.deliveries import fitting, metadata_of
+from trimaran.storage.work.limiters import Limiter
 from trimaran.storage.work.segments import message_sizes
 
 
@@ -152,8 +154,8 @@ def _reasons(
         yield from _group_reasons(state, queue, chunk_id, chunk, position, now_ms)
     if settings.concurrency_max and queue.leased >= settings.concurrency_max:
         yield Reason("queue_concurrency", 0, f"{queue.leased} of {settings.concurrency_max} are leased")
-    if settings.rate is not None and not rates.allowed(settings.rate, queue.served_us, now_ms):
-        yield Reason("queue_rate", rates.next_ms(settings.rate, queue.served_us))
+    if settings.rate is not None and not (limiter := Limiter(state, read_level(state), now_ms, queue)).allowed:
+        yield Reason("queue_rate", limiter.next_ms)
     if settings.single_active and queue.active and queue.active_until_ms > now_ms:
         yield Reason("single_active", queue.active_until_ms, queue.active)
 
@@ -183,5 +185,7 @@ def _group_reasons(
     if settings.group_concurrency_max and group.in_flight >= settings.group_concurrency_max:
         detail = f"{group.in_flight} of {settings.group_concurrency_max} of group {name} are leased"
         yield Reason("group_concurrency", 0, detail)
-    if settings.group_rate is not None and not rates.allowed(settings.group_rate, group.served_us, now_ms):
-        yield Reason("group_rate", rates.next_ms(settings.group_rate, group.served_us), name)
+    if settings.group_rate is not None:
+        limiter = Limiter(state, read_level(state), now_ms, queue, (name, group))
+        if not limiter.allowed:
+            yield Reason("group_rate", limiter.next_ms, name)

@@ -10,13 +10,14 @@ import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
+from trimaran.storage.levels import read_level
 from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     FILTER_INDEX_WINDOW_MS,
     LIST_BYTES_MAX,
     LIST_RECORD_BYTES,
 )
-from trimaran.storage.lookup import find_queue
+from trimaran.storage.lookup import find_queue, find_sweep
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo, QueueList, QueueQuery
@@ -26,7 +27,7 @@ from trimaran.storage.placement import listed
 from trimaran.storage.records import Queue
 from trimaran.storage.roles import split_kind
 from trimaran.storage.rules import filter_indexes
-from trimaran.storage.work import rates
+from trimaran.storage.work.limiters import Limiter
 
 OLDEST_LOOKED_AT = 16
 """Maximum chunks inspected to find the oldest ready message. A metrics scrape does this for hundreds of queues."""
@@ -74,11 +75,13 @@ def receivable(state: State, name: str, now_ms: int, receive: Receive | None = N
         if filter_index is None or filter_index.used_ms + FILTER_INDEX_WINDOW_MS // 2 <= now_ms:
             return Receivable(BATCH_MESSAGES_MAX)
         messages = filter_indexes.count_ready(state, queue, filter_index)
+    if settings.group_concurrency_max and (sweep := find_sweep(state, queue)) and sweep.holds_back(queue):
+        return Receivable(0)
     if settings.rate is not None:
-        allowed = rates.allowed(settings.rate, queue.served_us, now_ms)
-        if allowed < messages:
+        limiter = Limiter(state, read_level(state), now_ms, queue)
+        if (allowed := limiter.allowed) < messages:
             messages = allowed
-            changes_ms = 0 if allowed else rates.next_ms(settings.rate, queue.served_us)
+            changes_ms = 0 if allowed else limiter.next_ms
     if settings.concurrency_max:
         messages = max(0, min(messages, settings.concurrency_max - queue.leased))
     if settings.single_active and (queue.leased or queue.active_until_ms > now_ms):

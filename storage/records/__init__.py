@@ -15,6 +15,8 @@ types may not, because stores of older releases are decoded with them.
     Vo NUMBER CHUNK      Origin     where the messages of a chunk were first sent, if they arrived by a move
     r NUMBER RANK (PLACE) CHUNK  -  a ready mark: the chunk with the first such key is received next (see below)
     g NUMBER GROUP CHUNK -          the chunks of a group, in order (see below)
+    g NUMBER 0xfe        Sweep      how far changed limits have been applied to the queue's messages
+    g NUMBER 0xff GROUP  RateWindow the recent deliveries under a group's rate limit; without GROUP, the queue's
     h NUMBER GROUP       Group      a group that has messages: how many are in flight, and where its mark is
     i NUMBER KEY ID      -          producer-assigned key → message
     u NUMBER DEDUP       Dedup      dedup id → the message that was sent with it
@@ -125,6 +127,7 @@ Timers by kind:
     Y NUMBER         delete old histories of removed messages
     a (NUMBER CHUNK) update the due times of messages with `at` from this chunk on, after a jump of the wall clock
     j (NAME)         plan the schedules from NAME on again, after the wall clock has jumped backwards
+    s NUMBER         continue to apply changed limits to the queue's messages
 
 Invariants, checked by the model test after every step:
 

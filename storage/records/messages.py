@@ -81,7 +81,7 @@ class Extras(msgspec.Struct, array_like=True, frozen=True):
 
     group: str = ""
     grouped: bool = False
-    """Whether the group affects their delivery. Fixed on arrival, because the queue's settings may change later."""
+    """Whether the group affects their delivery. `storage.rules.backlog` updates it if the settings change."""
     priority: int = 0
     key: str = ""
     dedup_id: str = ""

@@ -7,7 +7,7 @@ from typing import Literal
 import msgspec
 
 from trimaran.storage.instants import Since
-from trimaran.storage.settings import QueueSettings
+from trimaran.storage.settings import QueueSettings, Rate
 
 
 class FilterIndex(msgspec.Struct, array_like=True):
@@ -219,6 +219,37 @@ class Group(msgspec.Struct, array_like=True):
     """When the timer is due at which its rate limit allows deliveries again; 0 if it is not throttled."""
 
 
+class RateSlot(msgspec.Struct, array_like=True):
+    """`count` deliveries that took place from `first_ms` to `last_ms`."""
+
+    first_ms: int
+    last_ms: int
+    count: int
+
+
+class RateWindow(msgspec.Struct, array_like=True):
+    """The recent deliveries under a rate limit, oldest first. Written from level 13 on (`storage.work.limiters`)."""
+
+    rate: Rate
+    slots: list[RateSlot]
+
+
+class Sweep(msgspec.Struct, array_like=True):
+    """Changed limits have yet to be applied to the chunks from `next_id` to below `end_id`. Written from level 13 on.
+
+    See `storage.rules.backlog`.
+    """
+
+    next_id: int
+    end_id: int
+    uncounted: int
+    """At most this many leased messages do not count in their groups yet."""
+
+    def holds_back(self, queue: Queue) -> bool:
+        """Whether a delivery could exceed `group_concurrency_max`."""
+        return bool(self.uncounted and queue.leased and queue.settings.group_concurrency_max)
+
+
 class Dedup(msgspec.Struct, array_like=True, frozen=True):
     """The message that was sent with a dedup id, and the end of the deduplication window."""
 
@@ -232,4 +263,6 @@ decode_activity = msgspec.msgpack.Decoder(Activity).decode
 decode_losses = msgspec.msgpack.Decoder(Losses).decode
 decode_used_ids = msgspec.msgpack.Decoder(UsedIds).decode
 decode_group = msgspec.msgpack.Decoder(Group).decode
+decode_rate_window = msgspec.msgpack.Decoder(RateWindow).decode
+decode_sweep = msgspec.msgpack.Decoder(Sweep).decode
 decode_dedup = msgspec.msgpack.Decoder(Dedup).decode

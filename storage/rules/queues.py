@@ -34,6 +34,7 @@ from trimaran.storage.operations.refusals import (
     Refused,
 )
 from trimaran.storage.records import Queue
+from trimaran.storage.rules.backlog import start_sweep
 from trimaran.storage.rules.filter_indexes import drop_filter_indexes
 from trimaran.storage.rules.links import unlink
 from trimaran.storage.rules.push_versions import remove_target, renew_target
@@ -42,7 +43,7 @@ from trimaran.storage.rules.reordering import schedule_delays
 from trimaran.storage.rules.workflows.cleanup import queue_deleted
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.subscription_queues import is_subscription_queue
-from trimaran.storage.work import activity, owners, usage, used_ids
+from trimaran.storage.work import activity, limiters, owners, usage, used_ids
 from trimaran.storage.work.numbers import first_message_id, queue_number
 from trimaran.storage.work.ranks import start_reranking
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -124,18 +125,22 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
         schedule_delays(work, queue, queue.next_id, queue.settings.delay_ms)
     _record_owner(work, operation, queue.settings)
     activity.stop(work, queue)
+    old = queue.settings
     queue.settings = settings
     activity.start(work, queue, is_new=False)
     queue.changed_ms = work.now_ms
     queue.swept_id = 0
     work.schedule_retention(queue)
     if settings.rate is None:
-        queue.served_us = 0  # the queue no longer has a rate limit, so reset its state
+        limiters.forget(work.state, queue)
+    else:
+        limiters.open_limiter(work, queue)  # converts the state of a changed rate
     if not settings.single_active:
         queue.active = ""
         queue.active_until_ms = 0
     if settings.groups:
         drop_filter_indexes(work, queue)
+    start_sweep(work, queue, old)
     renew_target(work, name)
     work.more_ready.add(name)
     if work.has_groups(queue.number):

@@ -12,9 +12,9 @@ from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.receive import DeactivateConsumer, Delivery, Receive, Received
 from trimaran.storage.operations.refusals import CONSUMER_REQUIRED, PUSH_TARGET_CHANGED, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.records import FilterIndex, Queue
-from trimaran.storage.rules import filter_indexes
+from trimaran.storage.rules import backlog, filter_indexes
 from trimaran.storage.rules.registrations import record_seen
-from trimaran.storage.work import activity, bitmaps, groups, history, rates
+from trimaran.storage.work import activity, bitmaps, groups, history, limiters, rates
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.deliveries import delivery, fitting
 from trimaran.storage.work.ranks import next_round
@@ -30,7 +30,13 @@ class _Progress(msgspec.Struct):
     messages_left: int
     bytes_left: int
     filter_index: FilterIndex | None
+    is_sweeping: bool
+    """Whether some chunks may be outdated (`storage.rules.backlog`)."""
     deliveries: list[Delivery] = []
+
+    def is_outdated(self, chunk: OpenChunk) -> bool:
+        """Whether the queue's settings must be applied to the chunk before its messages are leased."""
+        return self.is_sweeping and backlog.is_outdated(chunk)
 
 
 def receive(work: UnitOfWork, operation: Receive) -> Outcome:
@@ -67,7 +73,8 @@ def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Ref
             return Refused(PUSH_TARGET_CHANGED)
     if operation.only_wait:
         return Received(operation.token, until_ms, [], backlog=True)
-    if settings.paused:
+    sweep = backlog.sweep_for_receive(work, queue)
+    if settings.paused or (sweep is not None and sweep.holds_back(queue)):
         return Received(operation.token, until_ms, [])
     filter_index = None
     if operation.filter or operation.filter_index:
@@ -83,9 +90,26 @@ def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Ref
         if not _is_active(work, queue, operation.consumer, until_ms):
             return Received(operation.token, until_ms, [])
     has_backlogs = settings.delivers_immediately
-    wanted = min(operation.messages_max if has_backlogs or not operation.others else 1, _allowance(work, queue))
+    limiter = None if settings.rate is None else limiters.open_limiter(work, queue)
+    wanted = min(operation.messages_max if has_backlogs or not operation.others else 1, _allowance(queue, limiter))
     bytes_max = min(operation.bytes_max or RECEIVE_BYTES_MAX, RECEIVE_BYTES_MAX, work.receive_bytes_left)
-    progress = _Progress(operation, until_ms, wanted, bytes_max, filter_index)
+    progress = _Progress(operation, until_ms, wanted, bytes_max, filter_index, sweep is not None)
+    _take_all(work, queue, progress)
+    taken = wanted - progress.messages_left
+    if operation.consumer and taken:
+        record_seen(work, "consumer", operation.consumer)
+    if limiter is not None and taken:
+        limiter.charge(taken)
+    tokens = [operation.token, *operation.others][:taken] if operation.others else []
+    has_more = has_backlogs and queue.ready >= BACKLOG_MESSAGES
+    return Received(operation.token, until_ms, progress.deliveries, tokens=tokens, backlog=has_more)
+
+
+def _take_all(work: UnitOfWork, queue: Queue, progress: _Progress) -> None:
+    """Lease messages in delivery order, until the receive has all that it may take."""
+    settings = queue.settings
+    filter_index = progress.filter_index
+    sweep_steps_left = backlog.SWEEP_STEPS
     prefix = keys.ready_prefix(queue.number)
     end = ID_END
     if filter_index is not None:
@@ -99,26 +123,24 @@ def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Ref
         if chunk_id >= end:
             break
         chunk = work.chunk(queue, chunk_id)
-        if filter_index is None and chunk.is_grouped:
+        if progress.is_outdated(chunk):
+            if sweep_steps_left <= 0:
+                break
+            steps = backlog.update(chunk, sweep_steps_left)
+            sweep_steps_left -= steps
+            work.takes_left -= steps
+        elif filter_index is None and chunk.is_grouped:
             _take_group(work, chunk, progress)
         elif settings.fair and queue.marks:
             _take_ungrouped(work, chunk, progress)
         else:
             _take(work, chunk, progress, progress.messages_left)
-    taken = wanted - progress.messages_left
-    if operation.consumer and taken:
-        record_seen(work, "consumer", operation.consumer)
-    if settings.rate is not None and taken:
-        queue.served_us = rates.served(settings.rate, queue.served_us, work.now_ms, taken)
-    tokens = [operation.token, *operation.others][:taken] if operation.others else []
-    backlog = has_backlogs and queue.ready >= BACKLOG_MESSAGES
-    return Received(operation.token, until_ms, progress.deliveries, tokens=tokens, backlog=backlog)
 
 
-def _allowance(work: UnitOfWork, queue: Queue) -> int:
+def _allowance(queue: Queue, limiter: limiters.Limiter | None) -> int:
     """Return the number of deliveries that the queue's rate and concurrency limits allow now."""
     settings = queue.settings
-    allowed = rates.allowed(settings.rate, queue.served_us, work.now_ms)
+    allowed = rates.UNLIMITED if limiter is None else limiter.allowed
     if settings.concurrency_max:
         allowed = min(allowed, settings.concurrency_max - queue.leased)
     return max(allowed, 0)
@@ -152,7 +174,7 @@ def _take_ungrouped(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> 
         found = work.state.first(keys.ready_prefix(queue.number))
         assert found is not None, "groups are marked"
         chunk = work.chunk(queue, keys.read_ready(found[0])[1])
-        if chunk.is_grouped:
+        if chunk.is_grouped or progress.is_outdated(chunk):
             break
     queue.round = max(queue.round, queue.ungrouped_round)
     queue.ungrouped_round = next_round(queue)
@@ -173,7 +195,6 @@ def _take_group(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> None
     left = share
     while share > 0 and progress.bytes_left > 0 and work.takes_left > 0:
         taken = _take(work, chunk, progress, share)
-        group.record.served_us = rates.served(settings.group_rate, group.record.served_us, work.now_ms, taken)
         share -= taken
         if settings.fifo and chunk.tally.live > taken:
             break  # the rest of this chunk must be delivered first, whether it is ready, delayed or leased
@@ -181,8 +202,10 @@ def _take_group(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> None
         if not next_id:
             break
         chunk = work.chunk(queue, next_id)
-        if not groups.is_next_ready(chunk) and settings.fifo:
+        if (settings.fifo and not groups.is_next_ready(chunk)) or progress.is_outdated(chunk):
             break
+    if left and (limiter := group.limiter) is not None:
+        limiter.charge(left - share)
     group.served(left - share)
 
 

@@ -16,7 +16,7 @@ from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack, Settled
 from trimaran.storage.records import DEAD, Queue, Segment
 from trimaran.storage.rules.dead_letters import backoff_ms, release
-from trimaran.storage.work import activity, forwards, history
+from trimaran.storage.work import activity, forwards, history, limiters
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.segments import isolate
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -37,7 +37,7 @@ def settle(work: UnitOfWork, operation: Ack | Nack | Extend) -> Outcome:
     last: OpenChunk | None = None
     for claim in operation.claims:
         for chunk, first, end in _chunks_of(work, queue, claim, last):
-            missed = range(first, end) if chunk is None else _settle_chunk(chunk, operation, claim, first, end)
+            missed = range(first, end) if chunk is None else _settle_chunk(work, chunk, operation, claim, first, end)
             stale += missed
             if chunk is None or chunk is last or len(missed) == end - first:
                 continue
@@ -95,7 +95,9 @@ def _chunks_of(
     return work.chunks_between(queue, first, claim.count)
 
 
-def _settle_chunk(chunk: OpenChunk, operation: Ack | Nack | Extend, claim: Claim, first: int, end: int) -> list[int]:
+def _settle_chunk(
+    work: UnitOfWork, chunk: OpenChunk, operation: Ack | Nack | Extend, claim: Claim, first: int, end: int
+) -> list[int]:
     """Settle messages `first` … `end - 1` of one chunk. Returns the ids that are stale."""
     held = _held(chunk.queue, operation, claim, isolate(chunk.segments, first - chunk.id, end - chunk.id))
     if not held:
@@ -105,7 +107,7 @@ def _settle_chunk(chunk: OpenChunk, operation: Ack | Nack | Extend, claim: Claim
     for segment in held:
         stale.extend(range(position, chunk.id + segment.first))
         position = chunk.id + segment.first + segment.count
-        _settle_segment(chunk, operation, segment)
+        _settle_segment(work, chunk, operation, segment)
     stale.extend(range(position, end))
     return stale
 
@@ -126,7 +128,7 @@ def _held(queue: Queue, operation: Ack | Nack | Extend, claim: Claim, inside: li
     ]
 
 
-def _settle_segment(chunk: OpenChunk, operation: Ack | Nack | Extend, segment: Segment) -> None:
+def _settle_segment(work: UnitOfWork, chunk: OpenChunk, operation: Ack | Nack | Extend, segment: Segment) -> None:
     queue = chunk.queue
     match operation:
         case Ack():
@@ -140,6 +142,9 @@ def _settle_segment(chunk: OpenChunk, operation: Ack | Nack | Extend, segment: S
             if segment.token < 0:
                 return  # the lease has already ended
             if operation.unseen:
+                # A consumer that asks for a delay has tried the work, and may have called the protected service.
+                if operation.delay_ms <= 0:
+                    _refund(work, chunk, segment)
                 _forget_attempt(segment)
             else:
                 queue.counts.nacked += segment.count
@@ -152,11 +157,22 @@ def _settle_segment(chunk: OpenChunk, operation: Ack | Nack | Extend, segment: S
             release(chunk, segment, delay_ms, why, operation.traceback, is_last=operation.give_up)
         case Extend():
             segment.token = abs(segment.token)
-            segment.due_ms = chunk.work.now_ms + operation.lease_ms
+            segment.due_ms = work.now_ms + operation.lease_ms
             if operation.notes:
                 history.store_notes(chunk, segment, operation.notes, is_acked=False)
             if queue.active == segment.consumer:
                 queue.active_until_ms = max(queue.active_until_ms, segment.due_ms)
+
+
+def _refund(work: UnitOfWork, chunk: OpenChunk, segment: Segment) -> None:
+    """Give a delivery that never reached a handler back to the rate limits."""
+    queue = chunk.queue
+    if queue.settings.rate is not None:
+        limiters.open_limiter(work, queue).refund(segment.last_ms, segment.count)
+        work.more_ready.add(queue.name)
+    extras = chunk.record.extras
+    if extras is not None and extras.grouped and (limiter := work.group(queue, extras.group).limiter) is not None:
+        limiter.refund(segment.last_ms, segment.count)
 
 
 def _forget_attempt(segment: Segment) -> None:

@@ -10,6 +10,7 @@ from trimaran.storage.levels import TIMER_TURNS_LEVEL
 from trimaran.storage.limits import TIMER_TURN_STEPS
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.timers import TimersRun
+from trimaran.storage.rules.backlog import sweep_due
 from trimaran.storage.rules.dead_letters import LEASE_ENDED, expire, release
 from trimaran.storage.rules.dedup import dedups_due
 from trimaran.storage.rules.filter_indexes import filter_index_due
@@ -105,6 +106,8 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
             return history.due(work, keys.read_u32(subject), steps_max)
         case keys.TIMER_RANKS:
             return ranks_due(work, keys.read_u32(subject), steps_max)
+        case keys.TIMER_SWEEP:
+            return sweep_due(work, keys.read_u32(subject), steps_max)
         case keys.TIMER_DELAYS:
             return delays_due(work, *keys.read_delays_subject(subject), steps_max)
         case keys.TIMER_DATES:

@@ -9,6 +9,8 @@ Repeatedly requeued messages move to a separate chunk (`storage.work.splits`), a
 
 from __future__ import annotations
 
+import msgspec
+
 from trimaran.storage import keys
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.levels import LIFETIMES_LEVEL, WORK_WARNINGS_LEVEL
@@ -117,6 +119,24 @@ class OpenChunk:
     def is_grouped(self) -> bool:
         """Whether a group controls the delivery of the messages."""
         return self.record.extras is not None and self.record.extras.grouped
+
+    def set_grouped(self, *, is_grouped: bool) -> None:
+        """Make the chunk join its group, or leave it. A group's mark can have the same key as the chunk's own."""
+        record = self.record
+        assert record.extras is not None
+        state = self.work.state
+        mark = keys.ready_key(self.queue.number, record.rank, self.id, record.place)
+        group = self.work.group(self.queue, record.extras.group)
+        record.extras = msgspec.structs.replace(record.extras, grouped=is_grouped)
+        self.is_changed = True
+        if is_grouped:
+            if self.tally.ready:
+                state.delete(mark)
+            group.count(self.id, NO_MESSAGES, self.tally)
+        else:
+            group.count(self.id, self.tally, NO_MESSAGES)
+            if self.tally.ready:
+                state.put(mark, PRESENT)
 
     def remove_for_split(self) -> None:
         """Remove the chunk so that its messages can be added again as several chunks. Its history is kept."""

@@ -21,7 +21,7 @@ from contextlib import contextmanager
 from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.records import Group, Queue
-from trimaran.storage.work import rates
+from trimaran.storage.work import limiters, rates
 from trimaran.storage.work.interfaces import ChunkHandle, Work
 from trimaran.storage.work.ranks import next_round
 from trimaran.storage.work.segments import Tally
@@ -66,7 +66,7 @@ class OpenGroup:
         if work.serving is self:
             return
         if queue.settings.group_rate is None:
-            record.served_us = 0  # reset the state of a rate limit that was removed
+            limiters.forget(work.state, queue, (self.name, record))  # the rate limit may have been removed
         head = self._head(unchanged_head)
         rank = records.RANK_DEFAULT
         if queue.settings.takes_turns:
@@ -102,10 +102,17 @@ class OpenGroup:
         return 0 if found is None else keys.read_u64(found[0][len(prefix) :])
 
     @property
+    def limiter(self) -> limiters.Limiter | None:
+        """The group's rate limit, if it has one."""
+        if self.queue.settings.group_rate is None:
+            return None
+        return limiters.open_limiter(self.work, self.queue, (self.name, self.record))
+
+    @property
     def allowance(self) -> int:
         """The number of messages that the group's rate and concurrency allow now."""
         settings = self.queue.settings
-        allowed = rates.allowed(settings.group_rate, self.record.served_us, self.work.now_ms)
+        allowed = rates.UNLIMITED if (limiter := self.limiter) is None else limiter.allowed
         if settings.group_concurrency_max:
             allowed = min(allowed, settings.group_concurrency_max - self.record.in_flight)
         return max(allowed, 0)
@@ -118,16 +125,14 @@ class OpenGroup:
     def _head(self, unchanged_head: int) -> int:
         """Return the id of the chunk from which the group may be served now, or 0."""
         head = unchanged_head or self.first_chunk()
-        rate = self.queue.settings.group_rate
-        served_us = self.record.served_us
         if not head:
             return 0
         if self.queue.settings.fifo and not (unchanged_head or is_next_ready(self.work.chunk(self.queue, head))):
             return 0
         if self.allowance > 0:
             return head
-        if rate is not None and not rates.allowed(rate, served_us, self.work.now_ms):
-            self._wait_for_rate(rates.next_ms(rate, served_us))
+        if (limiter := self.limiter) is not None and not limiter.allowed:
+            self._wait_for_rate(limiter.next_ms)
         return 0
 
     def _wait_for_rate(self, due_ms: int) -> None:
@@ -145,11 +150,11 @@ class OpenGroup:
         """Delete the group, unless it has messages or its rate limit still accounts for recent deliveries."""
         if self.record.in_flight or self.first_chunk():
             return
-        served_us = self.record.served_us
-        if served_us > self.work.now_ms * 1000 and self.queue.settings.group_rate is not None:
-            self._wait_for_rate(-(-served_us // 1000))
+        if (limiter := self.limiter) is not None and limiter.idle_ms > self.work.now_ms:
+            self._wait_for_rate(limiter.idle_ms)
             return
         self._cancel_timer()
+        limiters.forget(self.work.state, self.queue, (self.name, self.record))
         self.work.forget_group(self.queue.number, self.name)
 
 

@@ -30,6 +30,11 @@ def served(rate: Rate | None, served_us: int, now_ms: int, count: int) -> int:
     return 0 if rate is None else max(served_us, now_ms * 1000) + count * _step_us(rate)
 
 
+def exhausted_us(rate: Rate, now_ms: int) -> int:
+    """Return the theoretical arrival time of a limit whose whole burst is used up at `now_ms`."""
+    return served(rate, 0, now_ms, rate.burst or rate.messages)
+
+
 def next_ms(rate: Rate, served_us: int, messages: int = 1) -> int:
     """Return when `messages` deliveries, at most one burst, are allowed again after the burst was used up."""
     due_us = served_us - ((rate.burst or rate.messages) - messages) * _step_us(rate)

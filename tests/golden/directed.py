@@ -62,7 +62,7 @@ from trimaran.storage.records.push import PushSettings, decode_push_target
 from trimaran.storage.records.shards import Change, DataShard, Founding, ShardMap, Step, Task
 from trimaran.storage.records.workflows import decode_workflow
 from trimaran.storage.rules.publish import target_of
-from trimaran.storage.settings import QueueSettings
+from trimaran.storage.settings import QueueSettings, Rate
 from trimaran.storage.subscription_queues import subscription_queue
 
 START_MS = 1_700_000_000_000
@@ -138,6 +138,7 @@ def scripts() -> list[Script]:
     cases += (_default_dedup_and_replacements, _needed_queues)
     cases += (_unlimited_retention, _used_ids)
     cases += (_workflow_digests,)
+    cases += (_rate_windows, _changed_limits)
     return [case().script for case in cases]
 
 
@@ -624,6 +625,34 @@ def _http_subscriptions() -> Writer:
     log.do(topics.DeleteSubscription(topic, names[1]))
     log.do(topics.DeleteTopic(topic))
     log.after(0)
+    return log
+
+
+def _rate_windows() -> Writer:
+    log = Writer("rate limits: periods, refunds and changes")
+    for token, rate in enumerate((Rate(3, 10_000), Rate(3, 10_000, 3), Rate(4, 1000), None), 1):
+        log.queue("q", rate=rate, group_rate=rate)
+        log.send("q", 6, group="g")
+        log.do(Receive("q", 9, DAY_MS, token))
+        log.do(Nack("q", [Claim(token, 1, 24)], 0, unseen=True))
+        for pause_ms in (0, 4000, 6000):
+            log.after(pause_ms)
+            log.do(Receive("q", 9, DAY_MS, 10 + token))
+    return log
+
+
+def _changed_limits() -> Writer:
+    log = Writer("changed limits apply to the backlog")
+    log.queue("q")
+    for group in "gh" * 20:
+        log.send("q", 2, group=group)
+    log.do(Receive("q", 70, DAY_MS, 1))
+    log.do(Nack("q", [Claim(1, 1, 3)], 0))
+    for settings in ({"group_concurrency_max": 40}, {"fair": True, "attempts_max": 1}, {}):
+        log.queue("q", **settings)
+        for _ in range(3):
+            log.do(Receive("q", 1, DAY_MS, 2))
+            log.after(0, steps_max=20, times=1)
     return log
 
 

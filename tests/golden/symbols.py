@@ -111,6 +111,8 @@ STORED = {
     "record: dedup": records.Dedup,
     "record: forward": records.Forward,
     "record: group": records.Group,
+    "record: rate window": records.queues.RateWindow,
+    "record: sweep": records.queues.Sweep,
     "record: history": records.History,
     "record: idempotency key": records.IdempotencyRecord,
     "record: lifetime": records.Lifetime,

@@ -45,7 +45,7 @@ ORDINARY = {
     "dedup_max": st.sampled_from([2, 100]),
     "dedup_scope": st.sampled_from(["queue", "group"]),
     "concurrency_max": st.sampled_from([0, 0, 3]),
-    "rate": st.sampled_from([None, None, Rate(4, 1000, 2)]),
+    "rate": st.sampled_from([None, None, None, Rate(4, 1000, 2), Rate(4, 2000)]),
     "single_active": st.sampled_from([False, False, False, True]),
     "history_ms": st.sampled_from([0, MINUTE_MS]),
 }

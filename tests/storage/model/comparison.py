@@ -93,6 +93,7 @@ SMALL = {
     "rules.idempotency.KEYS_BYTES_MAX": KEYS_BYTES_MAX,
     "rules.access_keys.ACCESS_KEYS_MAX": ACCESS_KEYS_MAX,
     "rules.registrations.REGISTRATIONS_MAX": REGISTRATIONS_MAX,
+    "rules.backlog.SWEEP_STEPS": 1000,  # raised instead: the model applies a changed limit at once
     "rules.dedup.UNIQUE_CHECKS_MAX": UNIQUE_CHECKS_MAX,
     "rules.send.CHUNK_MESSAGES_MAX": MERGED_MAX,
     "rules.publish.ROUTES_MS": ROUTES_MS,

@@ -118,7 +118,14 @@ def check_records(store: Store) -> None:
             )
     assert not any(in_flight.values()), "a group with messages in flight is known"
     assert ready == {key for key, _ in of_queues(store, b"r", queues)}
-    assert in_groups == {key for key, _ in of_queues(store, b"g", queues)}
+    assert in_groups == {key for key, _ in of_queues(store, b"g", queues) if key[5] < 0xFE}
+    for key, _ in of_queues(store, b"g", queues):
+        number = keys.read_u32(key[1:5])
+        if key == keys.sweep_key(number):
+            assert any(timer[1:] == (keys.TIMER_SWEEP, key[1:5]) for timer in all_timers)
+        elif key[5] == 0xFF:
+            owner = groups[keys.group_key(number, key[6:].decode())] if key[6:] else queues[number]
+            assert owner.served_us, "a rate window has an owner that will delete it"
     assert by_key == {key for key, _ in of_queues(store, b"i", queues)}
     set_timers = {timer for timer in all_timers if timer[1] == keys.TIMER_CHUNK}
     assert set_timers <= timers

@@ -27,7 +27,7 @@ from tests.storage.model.registrations import Registrations
 from tests.storage.model.restores import Restores
 from tests.storage.model.schedules import Schedules
 from tests.storage.model.sending import Sending, share_of
-from tests.storage.model.state import Body, Bucket, Message, Queue, Session, rank
+from tests.storage.model.state import Body, Message, Queue, Session, rank
 from tests.storage.model.topics import Topics
 from trimaran.storage import limits
 from trimaran.storage.levels import LEVEL_MIN
@@ -332,13 +332,10 @@ class Naive:
             if operation.retroactive_delay and is_waiting and queue.settings.delay_ms != settings.delay_ms:
                 queue.former_delays.append((queue.next_id, queue.settings.delay_ms))
             is_filed_otherwise = queue.settings.ageing_ms != settings.ageing_ms
-            queue.settings, queue.changed_ms = settings, self.now_ms
+            old, queue.settings, queue.changed_ms = queue.settings, settings, self.now_ms
             queue.activity.start(queue, self.now_ms, is_new=False)
             self.push.change(operation.queue)
-            if settings.rate is None:
-                queue.bucket = Bucket()
-            if settings.group_rate is None:
-                queue.buckets.clear()
+            self.receiving.change_limits(queue, old)
             if not settings.single_active:
                 queue.active, queue.active_until_ms = "", 0
             if settings.groups:
@@ -402,6 +399,8 @@ class Naive:
                     self.touched(queue, message)
                 case Nack() if message.token:
                     if operation.unseen:
+                        if operation.delay_ms <= 0:
+                            self.receiving.refund(queue, message)
                         message.attempts -= 1
                         message.receipt = 0
                         if not message.attempts:

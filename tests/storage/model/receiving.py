@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from tests.storage.model.filter_indexes import FilterIndex
-from tests.storage.model.state import Bucket, Message, Queue
+from tests.storage.model.limits import Limit
+from tests.storage.model.state import Message, Queue
 from trimaran.storage import limits
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.rules.backlog import ATTEMPTS_LOWERED
+from trimaran.storage.settings import QueueSettings
 from trimaran.storage.work.groups import FAIR_QUANTUM
 
 if TYPE_CHECKING:
@@ -93,9 +95,9 @@ class Receiving:
         settings = queue.settings
         if settings.concurrency_max:
             messages_max = min(messages_max, settings.concurrency_max - queue.count("leased"))
-        if messages_max <= 0 or not queue.bucket.allows(settings.rate, self._naive.now_ms):
+        messages_max = min(messages_max, queue.limit.allowed(settings.rate, self._naive.now_ms))
+        if messages_max <= 0:
             return []
-        bucket, allowed = copy.copy(queue.bucket), 0
         found = (
             queue.next(self._naive.now_ms, list(delivered))
             if filter_index is None
@@ -103,10 +105,7 @@ class Receiving:
         )
         if settings.fair:
             found = found[:FAIR_QUANTUM]
-        while allowed < len(found) and bucket.allows(settings.rate, self._naive.now_ms):
-            bucket.use(settings.rate, self._naive.now_ms)
-            allowed += 1
-        return found[: min(messages_max, allowed)]
+        return found[:messages_max]
 
     def lease(self, queue: Queue, message: Message, operation: Receive, until_ms: int, token: int) -> None:
         message.attempts += 1
@@ -115,9 +114,33 @@ class Receiving:
         queue.counts.delivered += 1
         message.first_ms, message.last_ms = message.first_ms or self._naive.now_ms, self._naive.now_ms
         message.consumer = operation.consumer
-        queue.bucket.use(queue.settings.rate, self._naive.now_ms)
+        queue.limit.use(queue.settings.rate, self._naive.now_ms, self._naive.level)
         if message.grouped:
-            queue.buckets.setdefault(message.group, Bucket()).use(queue.settings.group_rate, self._naive.now_ms)
+            limit = queue.group_limits.setdefault(message.group, Limit())
+            limit.use(queue.settings.group_rate, self._naive.now_ms, self._naive.level)
+
+    def refund(self, queue: Queue, message: Message) -> None:
+        queue.limit.refund(queue.settings.rate, self._naive.now_ms, message.last_ms)
+        if message.group in queue.group_limits:
+            queue.group_limits[message.group].refund(queue.settings.group_rate, self._naive.now_ms, message.last_ms)
+
+    def change_limits(self, queue: Queue, old: QueueSettings) -> None:
+        """Apply the queue's new settings to its rate limits, and from level 13 on to its messages."""
+        naive, new = self._naive, queue.settings
+        queue.limit.change(old.rate, new.rate, naive.now_ms, naive.level)
+        for limit in queue.group_limits.values():
+            limit.change(old.group_rate, new.group_rate, naive.now_ms, naive.level)
+        if naive.level < 13:
+            return
+        name = next(name for name, each in naive.queues.items() if each is queue)
+        for message in list(queue.messages):
+            is_revived = message.dead is not None and not message.redriven and message.dead.queue == name
+            if message.state in ("ready", "delayed") and 0 < new.attempts_max <= message.attempts and not is_revived:
+                naive.release(queue, message, 0, ATTEMPTS_LOWERED, traceback=message.traceback)
+        for message in queue.messages:
+            message.grouped = new.groups and bool(message.options.group)
+        for group in {*queue.marks, *(message.group for message in queue.messages if message.grouped)}:
+            queue.touch(group, naive.now_ms)
 
     def served(self, queue: Queue, message: Message) -> None:
         if message.grouped:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import copy
 import itertools
 from dataclasses import dataclass, field
 from fractions import Fraction
 
 from tests.storage.model.activity import Activity
 from tests.storage.model.filter_indexes import FilterIndex
+from tests.storage.model.limits import Limit
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.options import Options
 from trimaran.storage.records import DEAD, Counts, DeadLetterInfo, Origin
@@ -92,7 +92,7 @@ class Message:
 
 @dataclass
 class Bucket:
-    """The state of a rate limit: the exact time up to which it is used up."""
+    """The state of a redrive's rate limit: the exact time up to which it is used up."""
 
     used_up_ms: Fraction = Fraction(0)
 
@@ -120,8 +120,8 @@ class Queue:
     round: int = 0
     ungrouped_round: int = 0
     """The rank of the next turn of ungrouped messages."""
-    bucket: Bucket = field(default_factory=Bucket)
-    buckets: dict[str, Bucket] = field(default_factory=dict)
+    limit: Limit = field(default_factory=Limit)
+    group_limits: dict[str, Limit] = field(default_factory=dict)
     active: str = ""
     active_until_ms: int = 0
     dedups: dict[tuple[str, str], tuple[int, int]] = field(default_factory=dict)
@@ -201,11 +201,7 @@ class Queue:
                 break
         if settings.group_concurrency_max:
             found = found[: max(0, settings.group_concurrency_max - leased)]
-        bucket, allowed = copy.copy(self.buckets.get(group, Bucket())), 0
-        while allowed < len(found) and bucket.allows(settings.group_rate, now_ms):
-            bucket.use(settings.group_rate, now_ms)
-            allowed += 1
-        return found[:allowed]
+        return found[: min(len(found), self.group_limits.get(group, Limit()).allowed(settings.group_rate, now_ms))]
 
     def touch(self, group: str, now_ms: int) -> None:
         """Update a group's mark after a change."""
