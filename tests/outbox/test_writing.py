@@ -195,7 +195,7 @@ def test_outbox_runs_tasks_and_workflows_that_were_committed_without_a_cluster(s
         assert [each.result(timeout=60) for each in (job, chain, group)] == [14, 4, 6]
         assert OutboxJob.of(double, job.id).relayed(0).status() == "succeeded"
         assert app.workflow(group.id).result(timeout=0) == 6
-        assert client.queue("tasks").wait_for(key="own", timeout=60)["note"] == "10"
+        assert int(client.queue("tasks").wait_for(key="own", timeout=60)["note"]) == 10
         for handle in (keyed, *repeats):
             with pytest.raises(ValueError, match="its own key or dedup_id"):
                 handle.result(timeout=0)
