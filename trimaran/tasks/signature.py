@@ -111,10 +111,6 @@ class Signature:
         """Whether a parameter is that for `*args` or `**kwargs`."""
         return self._signature.parameters[name].kind.name.startswith("VAR_")
 
-    def hint(self, name: str) -> Any:
-        """Return a parameter's type hint, or `Any`."""
-        return self._hints.get(name, Any)
-
     def bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Return the arguments by parameter name. Raises `TypeError` if they do not match the signature."""
         if self._wrapper is None:

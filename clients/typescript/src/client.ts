@@ -1,9 +1,9 @@
 /** The entry point: one client for all queues and topics of a cluster. */
 
 import { STOP_TIMEOUT_MS, type StopOptions } from "./consumer.js";
-import { checkInteger } from "./errors.js";
+import { checkInteger, checkOptions } from "./errors.js";
 import { Nodes } from "./nodes.js";
-import type { CallOptions } from "./options.js";
+import { type CallOptions, OPTIONS } from "./options.js";
 import { Queue, type QueueOptions, type Shared, Topic } from "./queue.js";
 import { Sender } from "./sender.js";
 import { type ClientOptions, settingsOf } from "./settings.js";
@@ -32,6 +32,7 @@ export class Client {
     if (!/^[A-Z]+$/.test(method) || !path.startsWith("/")) {
       throw new TypeError('Give a method in capitals and a path from the root, as in request("GET", "/v1/queues").');
     }
+    checkOptions(options, OPTIONS.call);
     const { idempotencyKey, signal } = options;
     const headers = { ...traceHeaders() };
     // This header tells the cluster that an application manages the resource, such as a queue, that the PUT creates.

@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import type { Post, Request, Result } from "./calls.js";
 import { APIError, DeadLetter, LeaseLost, RetryLater, TrimaranError, Unavailable } from "./errors.js";
-import { checkInteger, restored } from "./errors.js";
+import { checkInteger, checkOptions, restored } from "./errors.js";
 import { toJson } from "./json.js";
 import { type Lease, Leases } from "./leases.js";
 import { type Message, messageOf } from "./message.js";
@@ -99,6 +99,7 @@ export class PollingConsumer<T, R> implements Consumer {
     onEnd: () => void,
   ) {
     if (typeof handler !== "function") throw new TypeError("Call consume(handler, options), with the function first.");
+    checkOptions(options, ["concurrency", "leaseMs", "name", "onError"]);
     this.#concurrency = checkInteger("concurrency", options.concurrency ?? 1, 1, 1000);
     if (options.leaseMs !== undefined) checkInteger("leaseMs", options.leaseMs, LEASE_MS.least, LEASE_MS.most);
     this.#settler = new Settler(source.name, this.#post);

@@ -121,6 +121,14 @@ export function restored(error: unknown): unknown {
   return cause?.trimaran === "DeadLetter" ? new DeadLetter(message) : error;
 }
 
+/** Refuse an option that would have no effect, such as `delay` for `delayMs`. Types do not find it in JavaScript. */
+export function checkOptions(options: object, known: readonly string[]): void {
+  for (const [name, value] of Object.entries(options)) {
+    if (value !== undefined && !known.includes(name))
+      throw new TypeError(`There is no option ${name}. The options are ${known.join(", ")}.`);
+  }
+}
+
 export function checkInteger(name: string, value: number, least: number, most: number): number {
   if (Number.isInteger(value) && least <= value && value <= most) return value;
   throw new RangeError(`${name} must be an integer from ${least} to ${most}, not the ${typeof value} ${value}`);

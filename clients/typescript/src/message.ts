@@ -2,10 +2,10 @@
 
 import { type Attributes, type MessageOptions, decodeAttributes, decodeBody, encodeMessage, textOf } from "./codec.js";
 import { watchForDuplicate } from "./duplicates.js";
-import { TrimaranError } from "./errors.js";
+import { TrimaranError, checkOptions } from "./errors.js";
 import { toJson } from "./json.js";
 import type { Lease } from "./leases.js";
-import type { DuplicateOptions, SendOptions } from "./options.js";
+import { type DuplicateOptions, OPTIONS, type SendOptions } from "./options.js";
 import type { DeliveredOut, SendsIn } from "./wire.js";
 
 /** The part of a `Queue` that `sendWithAck` needs. `send` is listed only so that TypeScript can infer `T`. */
@@ -56,6 +56,7 @@ export function messageOf<T>(
     },
     sendWithAck({ name }, body, options = {}) {
       if (lease.isSettling) throw new TrimaranError("sendWithAck must be called before the handler ends.");
+      checkOptions(options, OPTIONS.sendWithAck);
       const message = encodeMessage(body, options);
       toJson(message); // Throws now, in the handler, if an attribute or an option is invalid.
       watchForDuplicate(message, options);

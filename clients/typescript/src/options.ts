@@ -27,3 +27,26 @@ export interface RequestOptions extends SendOptions {
    */
   timeoutMs?: number;
 }
+
+const MESSAGE = [
+  "delayMs",
+  "at",
+  "ttlMs",
+  "priority",
+  "group",
+  "key",
+  "unique",
+  "dedupId",
+  "attributes",
+  "onDuplicate",
+];
+const CALL = ["idempotencyKey", "signal"];
+
+/** The names of each method's options, for `checkOptions`. */
+export const OPTIONS = {
+  call: CALL,
+  sendWithAck: MESSAGE,
+  send: [...MESSAGE, ...CALL],
+  publish: [...MESSAGE, ...CALL, "routingKey"],
+  request: [...MESSAGE, ...CALL, "timeoutMs"],
+};

@@ -2,9 +2,9 @@
 
 import { encodeMessage, jsonOrText } from "./codec.js";
 import { type ConsumeOptions, type Consumer, type Handler, PollingConsumer } from "./consumer.js";
-import { NoReply, checkInteger } from "./errors.js";
+import { NoReply, checkInteger, checkOptions } from "./errors.js";
 import type { Nodes } from "./nodes.js";
-import type { PublishOptions, RequestOptions, SendOptions } from "./options.js";
+import { OPTIONS, type PublishOptions, type RequestOptions, type SendOptions } from "./options.js";
 import type { Sender } from "./sender.js";
 import { sleep, withTimeout } from "./waiting.js";
 import type { EndOut } from "./wire.js";
@@ -41,15 +41,17 @@ export class Queue<T = unknown, R = unknown> {
   constructor(
     shared: Shared,
     readonly name: string,
-    { parse, parseReply }: QueueOptions<T>,
+    options: QueueOptions<T>,
   ) {
+    checkOptions(options, ["parse", "parseReply"]);
     this.#shared = shared;
     this.#path = `/v1/queues/${encodeURIComponent(name)}`;
-    this.#options = { parse, parseReply };
+    this.#options = { ...options };
   }
 
   /** Send a message, and return its id once a majority of the replicas has it on disk. */
   async send(body: T, options: SendOptions = {}): Promise<number> {
+    checkOptions(options, OPTIONS.send);
     return this.#shared.sender.send(`${this.#path}/messages`, encodeMessage(body, options), options);
   }
 
@@ -58,6 +60,7 @@ export class Queue<T = unknown, R = unknown> {
    * message was sent but no reply arrived.
    */
   async request(body: T, options: RequestOptions = {}): Promise<R> {
+    checkOptions(options, OPTIONS.request);
     const timeoutMs = checkInteger("timeoutMs", options.timeoutMs ?? 30_000, 1, 2 ** 31 - 1);
     const message = encodeMessage(body, { ...options, ttlMs: options.ttlMs ?? timeoutMs });
     // Limit each attempt and each long poll to a fraction of the total timeout. If one node does not respond, there is
@@ -117,6 +120,7 @@ export class Topic<T = unknown> {
 
   /** Copy a message to the queues of all matching subscriptions atomically, and return its id in the topic. */
   async publish(body: T, options: PublishOptions = {}): Promise<number> {
+    checkOptions(options, OPTIONS.publish);
     const message = { ...encodeMessage(body, options), routing_key: options.routingKey };
     const path = `/v1/topics/${encodeURIComponent(this.name)}/messages`;
     return this.#sender.send(path, message, options);

@@ -2,7 +2,7 @@
 
 import { readFileSync } from "node:fs";
 import type { Key } from "./credentials.js";
-import { TrimaranError, checkInteger } from "./errors.js";
+import { TrimaranError, checkInteger, checkOptions } from "./errors.js";
 import type { Settings } from "./nodes.js";
 
 const LOCAL_URLS = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702";
@@ -25,6 +25,7 @@ export interface ClientOptions {
 
 export function settingsOf(options: ClientOptions): Settings {
   if (typeof options !== "object") throw new TypeError("Give the options as an object: new Client({ urls }).");
+  checkOptions(options, ["urls", "key", "ca", "attemptTimeoutMs", "retryTimeoutMs"]);
   const ca = options.ca ?? variable("TRIMARAN_CA");
   return {
     urls: parseUrls(String(options.urls ?? variable("TRIMARAN_URL") ?? LOCAL_URLS)),

@@ -533,6 +533,18 @@ test("a value that JSON would change is refused", async (context) => {
   assert.equal(errors.length, 1);
 });
 
+test("an option that would have no effect is refused", async (context) => {
+  const { client, queue, bodies } = await open(context);
+  const refusal = { name: "TypeError", message: /no option/ };
+  for (const options of [{ delay: 60 }, { routingKey: "a" }, { timeoutMs: 1 }])
+    await assert.rejects(queue.send("x", options as never), refusal);
+  await assert.rejects(queue.request("x", { timeout: 1 } as never), refusal);
+  await assert.rejects(client.topic("t").publish("x", { routing_key: "a" } as never), refusal);
+  assert.throws(() => queue.consume(String, { lease: 60 } as never), refusal);
+  assert.throws(() => new Client({ url: "http://127.0.0.1:1" } as never), refusal);
+  assert.deepEqual(await bodies(), []);
+});
+
 test("large integers and bytes survive in bodies, attributes and replies", async (context) => {
   const { queue } = await open(context);
   const body = { id: 2n ** 63n + 1n, text: "[12345678901234567890]", others: [-(2n ** 80n), 2 ** 60, 2 ** 53 - 1] };
