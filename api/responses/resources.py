@@ -124,6 +124,7 @@ class CompletionOut(TypedDict):
     state: str
     reason: NotRequired[str]
     note: NotRequired[str]
+    task_checksum: NotRequired[int]
     fate: NotRequired[FinalStateOut]
 
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from trimaran import NotFound
+from trimaran import APIError, NotFound
 from trimaran.tasks import App, DeadLetter, current_task
 from trimaran.testing import InMemoryCluster
 
@@ -27,7 +27,9 @@ async def test_unique_key_and_dedup_id_collapse_only_jobs_of_the_same_task(optio
     tasks = [named(app, name).using(**{option: text + tail}, unique=option == "key") for name, text in texts.items()]
     async with InMemoryCluster(app, worker=False) as client:
         jobs = [await task.aenqueue() for task in tasks]
-        assert [job.id for job in await app.aenqueue_batch(task.bind() for task in tasks)] == [job.id for job in jobs]
+        again = [*await app.aenqueue_batch(task.bind() for task in tasks), *[await task.aenqueue() for task in tasks]]
+        assert not any(job.duplicate for job in jobs)
+        assert [(job.id, job.duplicate) for job in again] == [(job.id, True) for job in jobs] * 2
         await client.run_until_idle()
         assert [await job.result(0) for job in jobs] == list(texts)
 
@@ -47,6 +49,15 @@ async def test_unique_key_finds_a_waiting_job_of_its_task_that_has_the_plain_key
         await client.run_until_idle()
         assert await shipped.result(0) == "ship"
         assert (await enqueue(charge)).id > shipped.id
+
+
+async def test_idempotency_key_of_another_task_is_refused():
+    app = App()
+    charge, ship = (named(app, name).using(idempotency_key="order 7") for name in ("charge", "ship"))
+    async with InMemoryCluster(app, worker=False):
+        await charge.aenqueue()
+        with pytest.raises(APIError, match=r"(?i)idempotency"):
+            await ship.aenqueue()
 
 
 async def test_unique_job_sees_the_key_that_it_was_given():
@@ -88,7 +99,7 @@ async def test_job_handle_of_another_task_finds_nothing(state, role):
             assert await own.result(0) == "secret"
 
 
-async def test_job_handle_reads_an_unmarked_result_and_a_marked_one_is_plain_json():
+async def test_job_handle_reads_an_unmarked_result_and_other_programs_do_not_see_the_mark():
     app = App()
     render = named(app, "render")
     async with InMemoryCluster(app, worker=False) as client:
@@ -98,7 +109,29 @@ async def test_job_handle_reads_an_unmarked_result_and_a_marked_one_is_plain_jso
         assert await render.ajob(unmarked.id).result(0) == "7.mp4"
         marked = await render.aenqueue()
         await client.run_until_idle()
-        assert json.loads((await queue.wait_for(marked.id))["note"]) == "render"
+        assert (await queue.wait_for(marked.id))["note"] == '"render"'
+
+
+async def test_job_handle_reads_the_mark_that_a_node_leaves_in_the_note(monkeypatch):
+    monkeypatch.setattr("trimaran.api.native.messages.inspection.split_mark", lambda note: (note, None))
+    app = App()
+    render, other = named(app, "render"), named(app, "other")
+    async with InMemoryCluster(app) as client:
+        job = await render.aenqueue()
+        assert await render.ajob(job.id).result(20) == "render"
+        assert json.loads((await client.queue("tasks").wait_for(job.id))["note"]) == "render"
+        with pytest.raises(NotFound):
+            await other.ajob(job.id).result(0)
+
+
+async def test_job_handle_of_another_task_does_not_read_the_result_of_a_step():
+    app = App(queues={"tasks": {"history": 3600}})
+    render, other = named(app, "render"), named(app, "other")
+    async with InMemoryCluster(app):
+        await (await app.chain(render.bind(), render.bind()).aenqueue()).result(20)
+        assert await render.ajob(1).result(0) == "render"
+        with pytest.raises(NotFound):
+            await other.ajob(1).result(0)
 
 
 @pytest.mark.parametrize(

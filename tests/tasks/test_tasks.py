@@ -132,7 +132,7 @@ async def test_dead_letter_skips_retries_and_retry_later_counts_no_attempt() -> 
     ("do", "reason"),
     [
         (lambda: object(), "its result cannot be stored: .*not JSON serializable"),
-        (lambda: "x" * 70_000, "its result cannot be stored: .*65504"),
+        (lambda: "x" * 70_000, "its result cannot be stored: .*65500"),
         (lambda: (each for each in "ab"), "returned a generator"),
         (lambda: next(iter(())), "StopIteration"),
         (lambda: sys.exit(3), r"sys.exit\(3\)"),

@@ -12,8 +12,10 @@ from trimaran.client.codec import from_json
 from trimaran.client.errors import NotFound, TaskFailed
 from trimaran.client.options import Duration
 from trimaran.client.queues import AsyncQueue
+from trimaran.client.sent import Duplicate
+from trimaran.common.task_marks import task_checksum
 from trimaran.tasks.deadlocks import check_wait
-from trimaran.tasks.ownership import mark_of, split_mark, stored_task
+from trimaran.tasks.ownership import stored_task
 from trimaran.tasks.signature import NoResult, Signature
 from trimaran.tasks.status import JobState, Status, observe, wait_until_ended
 
@@ -41,7 +43,8 @@ class JobRef(Generic[T]):
         self.app = app
         self.signature = signature
         self.queue = queue
-        self.id = message_id
+        self.id = int(message_id)
+        self.duplicate = isinstance(message_id, Duplicate)
         self._is_checked = is_checked
 
     async def _check_task(self, client: AsyncClient) -> None:
@@ -55,12 +58,9 @@ class JobRef(Generic[T]):
     async def _observe(self, client: AsyncClient, wait_s: float = 0) -> JobState:
         await self._check_task(client)
         state = await observe(client, self.queue, self.id, wait_s)
-        note, mark = split_mark(state.note or "")
-        if not mark:
-            return state
-        if mark != mark_of(self.signature.name):
+        if state.task_checksum not in (None, task_checksum(self.signature.name)):
             raise self._not_found()
-        return state._replace(note=note)
+        return state
 
     async def _checked_queue(self, client: AsyncClient) -> AsyncQueue[Any]:
         if not self._is_checked:
@@ -123,12 +123,14 @@ class Job(Generic[T]):
     Attributes:
         id: The id of the task's message. Pass it to `Task.job` to get a handle in another process.
         queue: The name of the job's queue.
+        duplicate: Whether `enqueue` returned an existing job, because of a unique key or deduplication.
     """
 
     def __init__(self, ref: JobRef[T]) -> None:
         self._ref = ref
         self.id = ref.id
         self.queue = ref.queue
+        self.duplicate = ref.duplicate
 
     @property
     def _client(self) -> AsyncClient:
@@ -192,6 +194,7 @@ class AsyncJob(Generic[T]):
         self._ref = ref
         self.id = ref.id
         self.queue = ref.queue
+        self.duplicate = ref.duplicate
 
     async def _client(self) -> AsyncClient:
         return await self._ref.app.async_client()

@@ -14,6 +14,7 @@ from trimaran.client.codec import Unlabelled
 from trimaran.client.errors import NotFound, Unavailable
 from trimaran.client.options import Options, encode_options
 from trimaran.client.queues import AsyncQueue
+from trimaran.client.sent import message_ids
 from trimaran.client.tracing import TRACE_ATTRIBUTES
 from trimaran.tasks.middleware import Call
 from trimaran.tasks.signature import CallBody, write_body
@@ -157,8 +158,8 @@ async def transact(
         response = await client.nodes.request(
             "POST", "/v1/transactions", steps, idempotency_key=idempotency_key, trace=trace
         )
-        sent = {each["queue"]: iter(each["messages"]) for each in response.document["sends"]}
-        return [next(sent[queue])["message_id"] for queue, _ in messages]
+        sent = {each["queue"]: iter(message_ids(each["messages"])) for each in response.document["sends"]}
+        return [next(sent[queue]) for queue, _ in messages]
 
     try:
         return await commit()

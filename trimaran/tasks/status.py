@@ -15,6 +15,7 @@ from trimaran.client.errors import NotFound, TaskFailed, Unavailable
 from trimaran.client.leases import now_s
 from trimaran.client.options import Duration, milliseconds
 from trimaran.client.subscription import WAIT_S
+from trimaran.common.task_marks import split_mark
 
 Status = Literal["ready", "delayed", "running", "succeeded", "failed", "cancelled", "expired", "unknown"]
 PENDING = ("ready", "delayed", "running")
@@ -39,6 +40,8 @@ class JobState(NamedTuple):
     id: int
     note: str | None = None
     reason: str = ""
+    task_checksum: int | None = None
+    """Identifies the task that has stored the note, if that is a marked result."""
 
     def result_note(self, name: str) -> str:
         """Return the note of a job that has ended. Raises `TaskFailed` if it has no result."""
@@ -59,7 +62,8 @@ async def observe(client: BaseClient, queue: str, job: int | str, wait_s: float 
     query = urlencode({"key" if isinstance(job, str) else "message_id": job, "wait_ms": round(1000 * wait_s)})
     found = (await client.nodes.request("GET", f"/v1/queues/{quote(queue, safe='')}/await?{query}")).document
     job_id = found["message_id"]
-    note = found.get("note")
+    note, checksum = split_mark(found["note"]) if "note" in found else (None, None)
+    checksum = found.get("task_checksum", checksum)
     if found["state"] != "gone":
         return JobState(_STATES[found["state"]], queue, job_id, note, found.get("reason", ""))
     final = found["fate"]
@@ -72,7 +76,7 @@ async def observe(client: BaseClient, queue: str, job: int | str, wait_s: float 
                 return later
     status = _FINAL_STATES.get(final["event"], "unknown")
     reason = final.get("reason") or (FORGOTTEN if status == "unknown" else f"the job was {final['event']}")
-    return JobState(status, queue, job_id, note if status == "succeeded" else None, reason)
+    return JobState(status, queue, job_id, note if status == "succeeded" else None, reason, checksum)
 
 
 async def wait_until_ended(poll: Callable[[float], Awaitable[JobState]], timeout: Duration | None) -> JobState:

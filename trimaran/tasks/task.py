@@ -102,7 +102,8 @@ class Task(Generic[P, R, T]):
     def job(self, job_id: int, *, queue: str | None = None) -> Job[T]:
         """Return a handle for an existing job, which any process may have enqueued.
 
-        If the id is that of another task's job, the handle's methods raise `NotFound`.
+        If the id is that of another task's job, the handle's methods raise `NotFound`. A job that was removed without a
+        result has no task any more, so any handle can read its status and its history.
 
         Args:
             job_id: The job's `id`.

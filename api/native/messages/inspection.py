@@ -37,6 +37,7 @@ from trimaran.api.openapi.examples import AT, WEBHOOK_ID, Example
 from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route, Section, in_query
 from trimaran.api.push import failed_responses
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.common.task_marks import split_mark
 from trimaran.storage.block import messages_in
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, KEY_BYTES_MAX, WAIT_MS_MAX
 from trimaran.storage.operations.messages import (
@@ -100,6 +101,7 @@ class CompletionOut(msgspec.Struct):
     note: (
         Annotated[str, describe("Its consumer's progress or result. A `monitor` key does not get it.")] | UnsetType
     ) = UNSET
+    task_checksum: Annotated[int, describe("For a job's result: the CRC-32 of its task's name.")] | UnsetType = UNSET
     fate: FinalStateOut | UnsetType = UNSET
 
 
@@ -242,7 +244,8 @@ async def await_message(request: web.Request) -> web.Response:
     # A note may hold the message's result, so it is for its sender and for keys that can read the message.
     may_read = any(request[GRANT].may(right, name) for right in (Right.SEND, Right.READ))
     if may_read and found.note is not None and not found.note.startswith(failed_responses.PREFIX):
-        out.note = found.note
+        out.note, checksum = split_mark(found.note)
+        out.task_checksum = UNSET if checksum is None else checksum
     if found.final_state is not None:
         out.fate = final_state_out(redact(found.final_state, request[GRANT]))
     return respond(request, out)

@@ -70,6 +70,7 @@ export interface components {
       state: "ready" | "leased" | "delayed" | "dead" | "gone";
       reason?: string;
       note?: string;
+      task_checksum?: number;
       fate?: components["schemas"]["Fate"];
     };
     Fate: {
