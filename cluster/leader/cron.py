@@ -164,8 +164,10 @@ def unwrap_ranges(expression: str) -> str:
     """Rewrite ranges that wrap around, such as SAT-SUN, NOV-FEB or 22-2, as lists, and 9-9/2 as 9.
 
     Raises `ScheduleError`, with a position in `expression`, if an expression with such a range is invalid in another
-    way.
+    way, or if `L` or `LW` has a step, which `cronsim` would ignore.
     """
+    if found := re.search(r"\bLW?/", expression, re.IGNORECASE):
+        raise ScheduleError("cron", found.start(), "the last day of the month cannot have a step")
     if len(expression) > CRON_CHARACTERS_MAX or (unwrapped := without_wraps(expression)) == expression:
         return expression
     if len(unwrapped) > CRON_CHARACTERS_MAX:

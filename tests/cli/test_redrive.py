@@ -83,9 +83,10 @@ async def test_redrive_says_how_many_messages_it_leaves_behind_and_why(
         assert skipped in beside
         assert "skipped because they are leased: 1." in beside
 
+        await node.http.post("/v1/queues/trips/receive", json={})
         await shell("undo", "dead", "1")
         node.client.lead()
-        assert "skipped" not in (await shell("show", "dead", "2", "--wait"))[2]
+        assert "did not come back: 1." in (await shell("show", "dead", "2", "--wait"))[2]
 
 
 async def test_redrive_within_a_queue_does_not_count_its_ordinary_messages_as_skipped(

@@ -45,6 +45,8 @@ async def test_schedule_is_created_shown_paused_resumed_and_deleted(
         assert "There is no such queue" in output
         assert (await trimaran("pause", "beat"))[1] == "schedule beat sends nothing until it is resumed\n"
         assert "paused" in (await trimaran("list"))[1]
+        again = await trimaran("set", "beat", "jobs", "tick", "--every", "2m", "--overlap", "skip")
+        assert "until it is resumed" in again[1]
         paused = json.loads((await trimaran("show", "beat", "--json"))[1])
         assert (paused["paused"], paused["overlap"], paused["message"]["body"]) == (True, "skip", "tick")
         assert json.loads((await trimaran("resume", "beat", "--json"))[1])["paused"] is False

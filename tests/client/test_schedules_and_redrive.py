@@ -54,6 +54,13 @@ def test_schedule_publishes_to_a_topic(client: TestClient) -> None:
     assert topic.publish("tock", routing_key="news") == []
 
 
+def test_schedule_stays_paused_when_a_program_creates_it_again(client: TestClient) -> None:
+    queue = client.queue("q", str).create()
+    client.schedule("s").create(queue, "old", every=60).pause()
+    info = client.schedule("s").create(queue, "new", every=60).info()
+    assert (info["paused"], info["message"]["body"]) == (True, "new")
+
+
 def test_reschedule_works_unless_the_message_is_leased(client: TestClient) -> None:
     queue = client.queue("q", str).create()
     queue.reschedule(queue.send("x", delay=YEAR), delay=0, priority=3)

@@ -142,13 +142,11 @@ async def test_task_grouping_is_the_default_only_at_a_terminal(monkeypatch, caps
         assert await listed(visitor.node, "state=ready") == [8, 5, 3, 1]
 
 
-async def test_task_grouping_command_reports_that_it_stopped_early(monkeypatch, capsys) -> None:
+async def test_task_grouping_command_counts_the_whole_queue(monkeypatch, capsys) -> None:
     monkeypatch.setattr(routes, "SCANS_MAX", 1)
-    monkeypatch.setattr(command, "TASK_PAGES_MAX", 2)
     async with visited() as visitor:
-        await fail(visitor.node, "KeyError", "a", "a", "a", size=500_000)
-        _, output, errors = await Shell(visitor.node, monkeypatch, capsys)(
-            "reasons", "jobs", "--group-by=task", "--json"
-        )
+        for _ in range(11):
+            await fail(visitor.node, "KeyError", "a", size=500_000)
+        _, output, _ = await Shell(visitor.node, monkeypatch, capsys)("reasons", "jobs", "--group-by=task", "--json")
         found = json.loads(output)
-        assert (found["complete"], found["groups"][0]["count"], "not counted" in errors) == (False, 2, True)
+        assert (found["complete"], found["groups"][0]["count"]) == (True, 11)

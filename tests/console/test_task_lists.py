@@ -19,6 +19,7 @@ from trimaran.api.console import selection_by_filter
 from trimaran.api.gateway.workers import group_by_worker
 from trimaran.api.native.messages import browse as route
 from trimaran.api.native.messages import matching
+from trimaran.cli import message as message_command
 from trimaran.cli.main import run
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import encode_block
@@ -114,6 +115,18 @@ async def test_task_list_in_json_has_messages_of_every_state(node, shell):
     assert len((await shell(node, "message list jobs --task sync --state dead --json"))[1].splitlines()) == 1
 
 
+async def test_task_list_keeps_a_message_that_changes_its_state_meanwhile(node, shell, monkeypatch):
+    await ask(node, "POST", f"{JOBS}/messages", {"body": call("sync")})
+    list_by_id = message_command._list_by_id
+
+    def after_a_receive(client, *arguments):
+        client.request("POST", f"{JOBS}/receive", {})
+        return list_by_id(client, *arguments)
+
+    monkeypatch.setattr(message_command, "_list_by_id", after_a_receive)
+    assert "message 1, leased" in (await shell(node, "message list jobs --task sync"))[1]
+
+
 async def test_task_arguments_and_errors_need_the_right_to_read(locked):
     for letter, role in (("A", "admin"), ("M", "monitor"), ("P", "producer"), ("V", "viewer")):
         make_granted_key(locked, letter * 20, "secret", f"{role}:*")
@@ -183,6 +196,8 @@ async def test_matching_dead_letters_leave_a_dead_letter_queue_and_refusals_are_
     await ask(node, "PUT", "/v1/queues/dead", {})
     await ask(node, "PATCH", JOBS, {"dead_letter_queue": "dead"})
     await fail(node, call("sync"), call("mail"), give_up=True)
+    await ask(node, "POST", "/v1/queues/dead/messages", {"body": call("sync")})
+    assert len((await shell(node, "message list dead --task sync --state dead --json"))[1].splitlines()) == 1
     path = "/queues/dead?state=dead&task=sync"
     question = await Visitor(node).send(path, {"do": "retry-matching"})
     assert "Retried 1 message." in (await Visitor(node).send(path, question.form(do="retry-matching-confirmed"))).text

@@ -111,7 +111,7 @@ def _list_matching(client: Client, queue: str, filters: dict[str, str]) -> Itera
     """Yield the messages that match `filters`.
 
     The route `browse` returns only summaries, so each message is then fetched in full. A message is skipped if it has
-    left the queue or changed its state between the two requests.
+    left the queue, or the requested state, between the two requests.
     """
     path = f"{path_of('queue', queue, 'browse')}?order=oldest&{urlencode(filters)}"
     cursor: str | None = "0-0"
@@ -120,7 +120,9 @@ def _list_matching(client: Client, queue: str, filters: dict[str, str]) -> Itera
         cursor = page["cursor"]
         for summary in page["messages"]:
             each = next(_list_by_id(client, queue, None, summary["message_id"] - 1, 1), None)
-            if each and (each["message_id"], each["state"]) == (summary["message_id"], summary["state"]):
+            if each is None or each["message_id"] != summary["message_id"]:
+                continue
+            if filters.get("state", "all") == "all" or each["state"] == summary["state"]:
                 yield each
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 from typing import Annotated, Any, Final, Literal
 
 from cyclopts import App, Parameter, validators
@@ -24,11 +23,6 @@ from trimaran.cli.terminal.polling import Poller
 from trimaran.cli.terminal.prompt import is_interactive
 from trimaran.cli.terminal.runner import Result, runner
 
-TASK_PAGES_MAX = 10
-"""The maximum number of result pages that `redrive reasons` requests when it groups dead letters by task.
-
-Grouping by task is expensive, because the node must read the body of every message.
-"""
 GroupBy = Annotated[
     Literal["task", "reason_type", "reason"] | None,
     Parameter(help="task groups by task and by type of reason. Default: task in a terminal, and otherwise reason."),
@@ -70,7 +64,7 @@ def reasons(client: Client, queue: Queue, /, *, group_by: GroupBy = None, json: 
     path = path_of("queue", queue, "dead-letters")
     after = 0
     groups: dict[tuple[str, ...], DeadGroupOut] = {}
-    for page in itertools.count(1):
+    while True:
         response = client.request("GET", f"{path}?group_by={by}&after={after}", returns=DeadLettersOut)
         for group in response["groups"]:
             key = (group.get("task", ""), group["reason"], group["queue"])
@@ -79,9 +73,6 @@ def reasons(client: Client, queue: Queue, /, *, group_by: GroupBy = None, json: 
         if response["complete"]:
             break
         print_stderr(f"scanned up to message {after:,}")
-        if by == "task" and groups and page >= TASK_PAGES_MAX:
-            print_stderr("warning: later messages are not counted. To count all, use --group-by reason_type")
-            break
     by_count = sorted(groups.values(), key=lambda group: -group["count"])
     document: dict[str, object] = {"groups": by_count}
     if group_by:
@@ -342,7 +333,14 @@ def _print_task(task: RedriveOut) -> None:
         cause = task["cause"]
         which = f": {printable(cause['queue'])}" if "queue" in cause else ""
         print_stderr(f"{cause['title']}{which}\n{cause['remedy']}")
-    if task["state"] != "done" or "undoes" in task:
+    if task["state"] != "done":
+        return
+    if "undoes" in task:
+        if left := task["messages"] - task["moved"]:
+            print_stderr(
+                f"Messages that did not come back: {left:,}. They have been received or removed since, or your key "
+                "may not receive from their queue."
+            )
         return
     held = task["held"]
     if held:

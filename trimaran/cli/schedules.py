@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 from cyclopts import App, Parameter
 
 from trimaran.api.responses import ScheduleOut, SchedulePutOut
-from trimaran.cli.terminal.client import Client, Connect, path_of
+from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import (
     UsageError,
@@ -78,7 +78,7 @@ def set_(
         Literal["none", "one", "all"], Parameter(help="Which occurrences to send after an outage or a pause.")
     ] = "one",
 ) -> Result:
-    """Create or replace a schedule.
+    """Create or replace a schedule. A paused schedule stays paused.
 
     ```
     trimaran schedules set digest mails "what is new" --cron "0 9 * * MON-FRI" --time-zone Europe/Berlin
@@ -97,7 +97,9 @@ def set_(
     given = target | {"routing_key": routing_key, "cron": cron, "time_zone": time_zone, "every_ms": every}
     params: dict[str, Any] = {field: value for field, value in given.items() if value is not None}
     params |= {"message": {"body": body}, "overlap": overlap, "catch_up": catch_up}
-    response = connect().request("PUT", path_of("schedule", name), params, returns=SchedulePutOut)
+    client = connect()
+    params["paused"] = _is_paused(client, name)
+    response = client.request("PUT", path_of("schedule", name), params, returns=SchedulePutOut)
     return Result(response, _describe_next(response))
 
 
@@ -149,6 +151,15 @@ def delete(client: Client, name: Name, /) -> Result:
     """
     client.request("DELETE", path_of("schedule", name))
     return Result({"schedule": name, "deleted": True}, f"schedule {printable(name)} is deleted")
+
+
+def _is_paused(client: Client, name: str) -> bool:
+    try:
+        return client.request("GET", path_of("schedule", name), returns=ScheduleOut)["paused"]
+    except Refused as refused:
+        if refused.slug != "schedule-not-found":
+            raise
+        return False
 
 
 def _set_paused(client: Client, name: str, *, paused: bool) -> Result:

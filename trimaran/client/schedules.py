@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Literal, Self, TypeVar, Unpack
 from urllib.parse import quote
 
+from trimaran.client.errors import NotFound
 from trimaran.client.nodes import Nodes
 from trimaran.client.options import Duration, Options, milliseconds
 from trimaran.client.queues import AsyncQueue
@@ -41,6 +43,8 @@ class AsyncSchedule:
     async def create(self, to: AsyncQueue[T] | AsyncTopic[T], body: T, **options: Unpack[ScheduleOptions]) -> Self:
         """Create or replace the schedule: `create(emails, "daily digest", cron="0 9 * * *")`.
 
+        A paused schedule stays paused.
+
         Args:
             to: The queue or topic to send to.
             body: The body of each message.
@@ -56,6 +60,8 @@ class AsyncSchedule:
             params["every_ms"] = milliseconds(params.pop("every"))
         params["queue" if isinstance(to, AsyncQueue) else "topic"] = to.name
         params["message"] = to.codec.message(body, message_options)
+        with suppress(NotFound):
+            params["paused"] = (await self.info())["paused"]
         await self._nodes.request("PUT", self._path, params, by_program=True)
         return self
 

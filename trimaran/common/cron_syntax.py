@@ -27,7 +27,7 @@ FIELDS = ("second", "minute", "hour", "day of month", "month", "day of week")
 FIELD = re.compile(r"\S+")
 _DAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
 _MONTHS = ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC")
-_RANGE = re.compile(r"(\w{1,3})-(\w{1,3})(?:/0*([1-9]\d*))?", re.ASCII)
+_RANGE = re.compile(r"(\w+)-(\w+)(?:/0*([1-9]\d*))?", re.ASCII)
 
 
 class _Cycle(NamedTuple):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from itertools import starmap
 from typing import Annotated, Any, Literal, get_args
 
 import msgspec
@@ -18,7 +17,8 @@ from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import check_existing_name, choice, integer, queue_name, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.messages.tasks import summaries_in
+from trimaran.api.native.messages.tasks import Summary, summaries_in
+from trimaran.api.native.overview.queue_table import visible_queues
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import CONSISTENCY, Route, Section, in_query
 from trimaran.storage.limits import REASON_BYTES_MAX
@@ -91,6 +91,26 @@ def selecting_query(
     )
 
 
+async def selects_moved_dead_letters(request: web.Request, state: str) -> bool:
+    """Whether the request asks for the dead letters of a dead-letter queue.
+
+    They have the state `ready` there, not `dead`. To find them, scan all states, and filter with `state_of`.
+    """
+    return state == "dead" and queue_name(request) in (await visible_queues(request)).sources
+
+
+def state_of(summary: Summary) -> str:
+    """Return the narrowest value of `StateFilter` that selects a message."""
+    message, task = summary
+    if message.info.state == "leased":
+        return "leased"
+    if task.is_dead_letter:
+        return "dead"
+    if message.info.state == "delayed":
+        return "retrying" if task.is_retrying else "scheduled"
+    return message.info.state
+
+
 async def browse_messages(request: web.Request) -> web.Response:
     """List summaries of messages, newest first. Leased and delayed messages are listed by due time, soonest first."""
     state = choice(request, "state", *get_args(StateFilter))
@@ -103,7 +123,8 @@ async def browse_messages(request: web.Request) -> web.Response:
     if dead_only and task is None:
         raise invalid("dead_only", "is only valid with task", "Name a task, or omit it.")
     source = request.query.get("source", "")
-    wanted = selecting_query(request, state, task, reason_type, source, dead_only=dead_only)
+    scans_all = await selects_moved_dead_letters(request, state)
+    wanted = selecting_query(request, "all" if scans_all else state, task, reason_type, source, dead_only=dead_only)
     wanted = msgspec.structs.replace(
         wanted, oldest_first=oldest_first, after_ms=after_ms, after_id=after_id, limit=limit
     )
@@ -114,7 +135,7 @@ async def browse_messages(request: web.Request) -> web.Response:
         (page, _), headers = await query(request, wanted)
         # The request has now been counted towards its rate quota. Its further queries must not count again.
         request[GRANT] = request[GRANT]._replace(throttle=None)
-        found += starmap(_summary, summaries_in(page))
+        found += [_summary(*each) for each in summaries_in(page) if not scans_all or state_of(each) == "dead"]
         has_all = not (after_ms or after_id) and len(found) == page.total
         resume = None if has_all else page.resume
         if resume is None or len(found) >= limit:

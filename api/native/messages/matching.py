@@ -22,10 +22,16 @@ from trimaran.api.gateway.submit import submit, submit_with, submitter_of
 from trimaran.api.http.fields import Count, describe
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, invalid
-from trimaran.api.http.request import MESSAGE_ID_MAX, RequestBody, queue_name, read_either, respond
-from trimaran.api.native.messages.browse import LIMIT_MAX, QUERIES_MAX, StateFilter, selecting_query
+from trimaran.api.http.request import MESSAGE_ID_MAX, RequestBody, read_either, respond
+from trimaran.api.native.messages.browse import (
+    LIMIT_MAX,
+    QUERIES_MAX,
+    StateFilter,
+    selecting_query,
+    selects_moved_dead_letters,
+    state_of,
+)
 from trimaran.api.native.messages.tasks import Summary, summaries_in
-from trimaran.api.native.overview.queue_table import visible_queues
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import KEY, Route, Section
 from trimaran.cluster.audit import Detail
@@ -87,9 +93,7 @@ async def delete_matching(request: web.Request) -> web.Response:
 
 async def _change_matching(request: web.Request, action: _Action) -> web.Response:
     params = await read_either(request, MatchingIn, MatchingIn)
-    # A dead letter that has been moved to a separate dead-letter queue has the state `ready` there, not `dead`. To find
-    # the dead letters in such a queue, scan the messages of all states, and filter them afterwards.
-    scans_all = params.state == "dead" and queue_name(request) in (await visible_queues(request)).sources
+    scans_all = await selects_moved_dead_letters(request, params.state)
     state = "all" if scans_all else params.state
     wanted = selecting_query(request, state, params.task, params.reason_type, params.source, dead_only=False)
     after_ms, after_id, began_ms = _read_cursor(params.cursor)
@@ -119,13 +123,13 @@ async def _change_matching(request: web.Request, action: _Action) -> web.Respons
                 resume = None
             matches = [each for each in summaries_in(page) if each[0].info.message_id <= last_id]
             if scans_all:
-                matches = [each for each in matches if _state_of(each) == "dead"]
+                matches = [each for each in matches if state_of(each) == "dead"]
             if not params.dry_run:
                 matches = [each for each in matches if not _is_after_start(each[1], action, began_ms)]
             if action == "retry":
                 matches = [each for each in matches if _can_retry(each, params.state)]
             if params.dry_run:
-                done.update(map(_state_of, matches))
+                done.update(map(state_of, matches))
             else:
                 await _perform(
                     request, [(each, _operation(action, scan.queue, each)) for each in matches], done, failed
@@ -154,17 +158,6 @@ def _read_cursor(text: str | None) -> tuple[int, int, int]:
     return int(cursor[1]), int(cursor[2]), int(cursor[3])
 
 
-def _state_of(summary: Summary) -> str:
-    message, task = summary
-    if message.info.state == "leased":
-        return "leased"
-    if task.is_dead_letter:
-        return "dead"
-    if message.info.state == "delayed":
-        return "retrying" if task.is_retrying else "scheduled"
-    return message.info.state
-
-
 def _is_after_start(task: TaskSummary, action: _Action, began_ms: int) -> bool:
     """Whether a message must be skipped, because it is newer than the bulk retry or delete that began at `began_ms`.
 
@@ -176,7 +169,7 @@ def _is_after_start(task: TaskSummary, action: _Action, began_ms: int) -> bool:
 
 
 def _can_retry(summary: Summary, state_filter: str) -> bool:
-    state = _state_of(summary)
+    state = state_of(summary)
     return state in ("retrying", "dead") or (state == "scheduled" and state_filter != "all")
 
 
@@ -204,7 +197,7 @@ async def _perform(
         except Problem as problem:
             failed[problem.document["title"]] += 1
         else:
-            done[_state_of(summary)] += 1
+            done[state_of(summary)] += 1
 
     for error in await asyncio.gather(*(perform(*step) for step in steps), return_exceptions=True):
         if error is not None:

@@ -23,6 +23,8 @@ RESPONSE = {
     "secret": "new",
     "state": "done",
     "moved": 4,
+    "held": 0,
+    "paused": True,
 }
 F = {"a": [1]}
 HANDLE = "the handle itself"
@@ -120,13 +122,13 @@ CASES = [
     (
         lambda h: h.s.create(h.q, "x", every=2, priority=1),
         f"PUT {S}",
-        {"queue": "q", "every_ms": 2000, "message": {"body": "x", "priority": 1}},
+        {"queue": "q", "every_ms": 2000, "message": {"body": "x", "priority": 1}, "paused": True},
         HANDLE,
     ),
     (
         lambda h: h.s.create(h.t, "x", cron="@daily"),
         f"PUT {S}",
-        {"topic": "t", "cron": "@daily", "message": {"body": "x"}},
+        {"topic": "t", "cron": "@daily", "message": {"body": "x"}, "paused": True},
         HANDLE,
     ),
     (lambda h: h.s.info(), f"GET {S}", None, RESPONSE),
@@ -142,7 +144,8 @@ def test_route_of_a_method(cluster: Cluster, method: Callable, line: str, body: 
     client = cluster.blocking_client()
     handles = {"q": client.queue("q"), "t": client.topic("t"), "s": client.schedule("s")}
     assert method(SimpleNamespace(**handles)) == (handles[line[-1]] if result is HANDLE else result)
-    assert [(call.line, call.body) for call in cluster.calls()] == [(line, body)]
+    reads = [(f"GET {S}", None)] if line == f"PUT {S}" else []
+    assert [(call.line, call.body) for call in cluster.calls()] == [*reads, (line, body)]
 
 
 def test_publish_sends_its_routing_key_and_an_empty_batch_sends_nothing(cluster: Cluster) -> None:

@@ -133,6 +133,7 @@ def test_seconds_do_not_decide_whether_a_time_is_fixed() -> None:
     ("given", "meant"),
     [
         ("0 9-9/2 * * *", "0 9 * * *"),
+        ("0 9-0009/2 * * *", "0 9 * * *"),
         ("5-5/20 0,30-30/07 9 * * *", "5 0,30 9 * * *"),
         ("0 9 3-03/5 feb-2/3 *", "0 9 3 feb *"),
         ("0 9 * * MON-MON/2", "0 9 * * MON"),
@@ -141,6 +142,12 @@ def test_seconds_do_not_decide_whether_a_time_is_fixed() -> None:
 def test_range_of_one_value_with_a_step_is_that_value(given: str, meant: str) -> None:
     assert runs(given, "UTC", "2027-01-01", 5) == runs(meant, "UTC", "2027-01-01", 5)
     assert unwrap_ranges(given) == meant, "a leader of the last release reads the stored text"
+
+
+@pytest.mark.parametrize("days", ["L/2", "1,lw/3"])
+def test_step_after_the_last_day_is_refused_instead_of_ignored(days: str) -> None:
+    with pytest.raises(ScheduleError, match="step"):
+        unwrap_ranges(f"0 0 {days} * *")
 
 
 def test_hourly_fires_every_real_hour_and_aliases_match_their_names() -> None:
