@@ -138,6 +138,8 @@ STORED = {
     "record: routes": records.Routes,
     "record: schedule": records.Schedule,
     "record: tracked schedule": records.TrackedSchedule,
+    "record: retrying schedule": records.tasks.RetryingSchedule,
+    "record: selective redrive": records.tasks.SelectiveRedrive,
     "record: session": records.Session,
     "record: shard": records.Shard,
     "record: shard map": shards.ShardMap,
