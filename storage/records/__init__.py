@@ -31,8 +31,9 @@ types may not, because stores of older releases are decoded with them.
     E NUMBER ID          u64        the exclusive end of a range of ids, starting at ID, that a restore skipped
     C …                             workflows (`storage.records.workflows`), which also have chunks under their numbers
     j NAME               Schedule   a schedule: its plan and the results of its runs; a TrackedSchedule from level 11
+                                    and, while a refused run is due, a RetryingSchedule from level 13
     a DUE NAME           -          an alarm: the leader fires the schedule at DUE (calendar milliseconds)
-    z NUMBER TASK        Redrive    a task that moves dead letters of a queue
+    z NUMBER TASK        Redrive    a task that moves dead letters of a queue; may be a SelectiveRedrive from level 13
     Z DUE NUMBER TASK    -          the task's next step is due at DUE; the leader proposes it, not a timer
     t NAME               Topic      a topic: its number, counts, the id of the next published message
     b NUMBER NAME        Subscription   which of a topic's messages go to which queue
@@ -141,7 +142,7 @@ Invariants, checked by the model test after every step:
     `f` exists for a filter index and a chunk ⇔ a ready message of the chunk matches
     a queue's unindexed = its `F` keys with a chunk, all of which exist;  `F NUMBER 0` exists ⇔ a filter index is behind
     among indexed messages, a filter index contains exactly those that match its filter
-    `a DUE NAME` exists for exactly the `next_ms` of schedules that are neither paused nor finished
+    `a DUE NAME` exists for exactly the `alarm_ms` of schedules that are neither paused nor finished
     `A` = the number of access keys, and the number of admin keys without a trust
     a queue's histories = its `Y` keys, each of which has its `y`;  a timer for them exists if there are any
     every `N` with an ID has the `y` of its chunk;  a queue's notes_bytes = the total size of its Note records
