@@ -21,9 +21,13 @@ from kombu.transport import TRANSPORT_ALIASES, virtual
 import trimaran
 from trimaran import AccessDenied, APIError, Client, TrimaranError, Unavailable
 from trimaran.adapters.kombu_consuming import ConsumingChannel
-from trimaran.adapters.kombu_options import url_parts, warn_about_options
+from trimaran.adapters.kombu_options import check_options, url_parts
+from trimaran.adapters.kombu_presence import Presence
 from trimaran.adapters.kombu_producing import ProducingChannel
 from trimaran.adapters.kombu_publisher import Publisher
+from trimaran.adapters.kombu_replies import share_rpc_backends
+from trimaran.adapters.kombu_topology import EXCHANGE_TYPES
+from trimaran.adapters.kombu_virtual_hosts import VirtualHost
 from trimaran.adapters.kombu_waker import HubWaker
 from trimaran.adapters.kombu_worker import patch_celery_worker
 from trimaran.adapters.versions import warn_if_too_old
@@ -59,9 +63,7 @@ class Transport(virtual.Transport):
     default_port = 7700
     connection_errors = (*virtual.Transport.connection_errors, Unavailable)
     channel_errors = (*virtual.Transport.channel_errors, APIError)
-    implements = virtual.Transport.implements.extend(
-        asynchronous=True, exchange_type=frozenset(["direct", "topic", "fanout"])
-    )
+    implements = virtual.Transport.implements.extend(asynchronous=True, exchange_type=frozenset(EXCHANGE_TYPES))
 
     def __init__(self, client: Any, **kwargs: Any) -> None:
         super().__init__(client, **kwargs)
@@ -84,6 +86,14 @@ class Transport(virtual.Transport):
         self.publisher = Publisher(self.cluster.core)
         if "celery.worker.consumer.mingle" in sys.modules:  # This process runs a Celery worker.
             patch_celery_worker()
+        if "celery.app.base" in sys.modules:
+            share_rpc_backends()
+        self.virtual_host = VirtualHost(client, self.cluster)
+        """Internal: the names of this connection's queues and topics."""
+        self.presence = Presence()
+        """Internal: shows other connections which exclusive and auto-delete queues this one uses."""
+        self.mailboxes: dict[str, str] = {}
+        """Internal: this connection's own name for each queue of remote control."""
         self.exclusive_queues: set[str] = set()
         """Internal: the queues that are deleted when this connection closes."""
         self._process = os.getpid()
@@ -110,8 +120,11 @@ class Transport(virtual.Transport):
         return trimaran.__version__
 
     def establish_connection(self) -> Transport:
-        """Find a node that responds, and make it the first node that later requests try."""
-        warn_about_options(self.client)
+        """Find a node that responds, and make it the first node that later requests try.
+
+        Raises `ValueError` for a setting of the connection that can have no effect.
+        """
+        check_options(self.client)
         with self.create_client(retry_timeout=0) as client:
             nodes = client.core.nodes
             try:

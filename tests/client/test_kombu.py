@@ -23,7 +23,7 @@ from tests.api.test_https import Place, served
 from tests.waiting import eventually_blocking
 from trimaran import Client, Full, NotFound
 from trimaran.adapters.amqp_arguments import warn_once
-from trimaran.adapters.kombu_topology import _is_celery_reply_queue
+from trimaran.adapters.kombu_apps import is_celery_reply_queue
 from trimaran.client.names import sanitize_name
 from trimaran.node.certificates import CA_CERT
 from trimaran.testing import InMemoryCluster, TestClient
@@ -201,7 +201,6 @@ async def test_celery_task_has_its_id_as_key_and_waits_for_its_eta(run: Any) -> 
 async def test_exclusive_queue_is_deleted_with_its_consumer(run: Any) -> None:
     def check(scenario: Scenario) -> None:
         mailbox = Queue("mailbox", Exchange("news", type="fanout"), exclusive=True)
-        scenario.client.queue("mailbox", str).create().send("for one who died")
         with scenario.consumer(mailbox):
             Producer(scenario.connection).publish("x", exchange="news")
             assert scenario.next().payload == "x"
@@ -377,36 +376,6 @@ def test_kombu_wildcards_are_literal_on_a_direct_exchange(scenario, kind, bindin
     assert [message.payload for message in iter(queue.get, None)] == matches
 
 
-@pytest.mark.parametrize(
-    ("arguments", "settings", "warning"),
-    [
-        ({"x-max-length": 2}, {"messages_max": 2, "overflow": "drop_oldest"}, ""),
-        ({"x-max-length-bytes": 9, "x-overflow": "reject-publish"}, {"bytes_max": 9, "overflow": "reject"}, ""),
-        ({"x-message-ttl": 90_000, "x-expires": 500}, {"retention_ms": 90_000, "delete_unused_after_ms": 1000}, ""),
-        ({"x-delivery-limit": 2, "x-queue-type": "quorum", "x-max-priority": 10}, {"attempts_max": 3}, ""),
-        ({"x-dead-letter-exchange": "dlx", "lease": 60}, {"lease_ms": 60_000}, "dead_letter_queue"),
-    ],
-)
-def test_kombu_queue_arguments_are_translated_or_warned_about(scenario, caplog, arguments, settings, warning):
-    warn_once.cache_clear()
-    Queue("q", queue_arguments=arguments)(scenario.connection.default_channel).declare()
-    assert scenario.client.queue("q").info()["settings"].items() >= settings.items()
-    assert warning in caplog.text if warning else not caplog.text
-
-
-def test_kombu_warns_once_if_an_existing_queue_lacks_its_arguments(scenario, caplog):
-    warn_once.cache_clear()
-    scenario.client.queue("q").create(lease=60, backoff={"base_ms": 5})
-    matching = {"lease": 60, "backoff": {"kind": "exponential", "base_ms": 5}}
-    Queue("q", queue_arguments=matching)(scenario.connection.default_channel).declare()
-    assert not caplog.messages
-    for _ in range(2):
-        Queue("q", queue_arguments=matching | {"x-delivery-limit": 2})(scenario.connection.default_channel).declare()
-    (warning,) = caplog.messages
-    assert warning.endswith("run: trimaran queues set q attempts_max=3")
-    assert scenario.client.queue("q").info()["settings"]["attempts_max"] == 0
-
-
 @pytest.mark.slow
 def test_kombu_consumer_uses_the_lease_of_each_queue(scenario, cluster):
     cluster.queue("long").create(lease=600)
@@ -418,18 +387,6 @@ def test_kombu_consumer_uses_the_lease_of_each_queue(scenario, cluster):
         assert scenario.states("long") == ["leased", "leased"]
         assert [each["attempts"] for each in cluster.queue("long").peek()] == [1, 1]
     held.ack()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("dead_letters", [{}, {"dead_letter_queue": "dead"}])
-def test_kombu_rejected_messages_do_not_use_up_max_length(scenario, dead_letters):
-    scenario.client.queue("dead").create()
-    queue = Queue("q", max_length=2, queue_arguments=dead_letters)(scenario.connection.default_channel)
-    queue.declare()
-    for number in range(3):
-        Producer(scenario.connection).publish(number, routing_key="q")
-        queue.get().reject()
-    assert (scenario.states("q"), len(scenario.states("dead"))) == ([], 3 if dead_letters else 0)
 
 
 @pytest.mark.slow
@@ -467,8 +424,8 @@ def test_celery_without_its_private_list_of_apps_uses_the_current_one_and_warns(
     current, other = Celery(set_as_current=False), Celery(set_as_current=False)
     monkeypatch.setattr("celery._state._tls.current_app", current)
     warn_once.cache_clear()
-    assert _is_celery_reply_queue(other.thread_oid)
+    assert is_celery_reply_queue(other.thread_oid)
     assert not caplog.text
     monkeypatch.delattr("celery._state._get_active_apps")
-    assert _is_celery_reply_queue(current.thread_oid)
+    assert is_celery_reply_queue(current.thread_oid)
     assert "only the current application" in caplog.text

@@ -2,11 +2,9 @@
 
 import asyncio
 import os
-import re
 import socket
 import subprocess
 import sys
-from ast import literal_eval
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from types import SimpleNamespace
@@ -28,7 +26,6 @@ from tests.api.keys import keyed_gateway, make_granted_key
 from tests.api.test_grants import ADMIN
 from tests.aws.callers import KEY_ID, SECRET
 from tests.client import test_kombu
-from tests.client.pages import read_page
 from tests.client.test_kombu import TIMEOUT_S, queue_names
 from tests.waiting import eventually_blocking
 from trimaran import AccessDenied, Full, Unavailable
@@ -237,16 +234,15 @@ def test_script_without_the_import_sends_each_event_once_and_exits_silently(scen
     ]
 
 
-def test_worker_hears_commands_after_another_of_the_same_name_has_stopped(app, scenario, cluster):
+def test_workers_of_the_same_name_each_hear_commands_and_outlast_each_other(app, scenario):
     mailbox = app.control.mailbox.get_queue("worker")
     with scenario.consumer(mailbox):
         with app.connection() as old:
             mailbox(old).declare()
-        (topic,) = cluster.request("GET", "/v1/topics")["topics"]
-        path = f"/v1/topics/{topic['topic']}/subscriptions"
-        eventually_blocking(lambda: cluster.request("GET", path)["subscriptions"], timeout_s=TIMEOUT_S)
-        app.control.revoke("7")
-        assert scenario.next().payload["method"] == "revoke"
+            app.control.revoke("7")
+            assert mailbox(old).get().payload == scenario.next().payload
+        app.control.revoke("8")
+        assert scenario.next().payload["arguments"]["task_id"] == "8"
 
 
 def test_auto_delete_queue_gets_an_expiry_with_its_first_consumer(scenario, cluster):
@@ -315,13 +311,41 @@ def test_lowest_first_sends_a_task_without_a_priority_to_a_queue_without_priorit
     assert [message["priority"] for message in queue.peek()] == [9]
 
 
-def test_waiting_task_outlasts_14_days_with_the_manuals_queue_arguments(app, cluster):
-    (arguments,) = re.findall(r'`queue_arguments=({"retention".*?})`', read_page("celery.md"))
-    app.conf.task_queues = [Queue("celery"), Queue("kept", routing_key="kept", queue_arguments=literal_eval(arguments))]
-    for queue in ("celery", "kept"):
-        app.send_task("greet", queue=queue)
-    cluster.advance_time(14 * 86400 + 60)
-    eventually_blocking(lambda: [cluster.queue(name).info()["ready"] for name in ("celery", "kept")] == [0, 1])
+def test_waiting_task_has_no_lifetime(app, cluster):
+    app.send_task("greet")
+    cluster.advance_time(400 * 86400)
+    assert cluster.queue("celery").receive_batch(wait=0)
+
+
+@pytest.mark.parametrize("unset", [False, True])
+def test_queues_for_results_commands_and_events_have_a_lifetime(app, cluster, unset):
+    app.conf.result_backend = "rpc://"
+    if unset:
+        names = "result_expires control_queue_ttl control_queue_expires event_queue_ttl event_queue_expires"
+        app.conf.update(dict.fromkeys(names.split()), control_queue_exclusive=False, event_queue_exclusive=False)
+    with app.connection() as connection:
+        mailbox = app.control.mailbox
+        events = app.events.Receiver(connection).queue
+        for queue in (app.backend.binding, mailbox.get_queue("worker"), mailbox.reply_queue, events):
+            queue(connection).declare()
+        settings = [each["settings"] for each in cluster.request("GET", "/v1/queues")["queues"]]
+    assert [bool(each["retention_ms"] and each["delete_unused_after_ms"]) for each in settings] == [True] * 4
+
+
+def test_commands_events_and_broadcasts_pass_queues_that_have_vanished(app, scenario, cluster):
+    with app.connection() as gone:
+        queues = (app.control.mailbox.get_queue("gone"), app.events.Receiver(gone).queue, Broadcast("news"))
+        for queue in queues:
+            queue(gone).declare()
+        for name in queue_names(cluster):
+            cluster.queue(name).delete()
+        with scenario.consumer(app.control.mailbox.get_queue("worker"), EVENTS, Broadcast("news")):
+            app.control.revoke("7")
+            assert scenario.next().payload["method"] == "revoke"
+            app.events.Dispatcher(scenario.connection).send("task-sent")
+            assert scenario.next().payload["type"] == "task-sent"
+            Producer(scenario.connection).publish("x", exchange="news")
+            assert scenario.next().payload == "x"
 
 
 async def test_missing_key_is_asked_for_in_the_broker_url():
@@ -337,12 +361,31 @@ async def test_missing_key_is_asked_for_in_the_broker_url():
         await asyncio.to_thread(check, node.port)
 
 
-@pytest.mark.parametrize("options", [{}, {"revoke_expired": True}])
-def test_expired_task_reaches_a_worker_on_request(app, scenario, cluster, options):
-    app.conf.broker_transport_options = options
+@pytest.mark.parametrize("protocol", [1, 2])
+def test_expired_task_reaches_a_worker_which_revokes_it(app, scenario, cluster, protocol):
+    app.conf.task_protocol = protocol
     app.send_task("greet", expires=5)
     cluster.advance_time(10)
-    assert (Queue("celery")(scenario.connection).get() is not None) == bool(options)
+    assert Queue("celery")(scenario.connection).get() is not None
+
+
+@pytest.mark.parametrize(("serializer", "compression"), [("json", None), ("pickle", "gzip"), ("yaml", None)])
+def test_task_of_protocol_1_waits_in_the_cluster_and_is_found_by_its_id(app, cluster, serializer, compression):
+    app.conf.update(task_protocol=1, task_serializer=serializer)
+    task = app.send_task("greet", countdown=3600, compression=compression)
+    assert [each["state"] for each in cluster.queue("celery").find(task.id)] == ["delayed"]
+
+
+def test_task_of_protocol_1_is_refused_if_reading_it_means_loading_an_untrusted_pickle(app, monkeypatch):
+    monkeypatch.setattr("celery._state._get_active_apps", lambda: [app])
+    app.conf.task_protocol = 1
+    with pytest.raises(ValueError, match="accept_content"):
+        app.send_task("greet", serializer="pickle")
+
+
+def test_task_is_not_dropped_for_being_transient(app):
+    with pytest.raises(OperationalError, match="celery"):
+        app.send_task("greet", delivery_mode="transient", declare=[], retry_policy={"max_retries": 0})
 
 
 @pytest.mark.parametrize("serializer", ["json", "pickle"])
@@ -367,14 +410,6 @@ def test_compressed_message_can_be_published_again_with_its_headers(scenario):
         assert (len(message.payload[0]), headers) == (2**20, {})
 
 
-def test_connection_uses_the_virtual_host_or_warns(cluster, caplog):
-    for options in ({}, {"virtual_host_as_prefix": True}):
-        with application(f"{cluster.url}/staging") as app:
-            app.conf.broker_transport_options = options
-            app.send_task("greet")
-    assert (queue_names(cluster), len(caplog.messages)) == (["celery", "staging-celery"], 1)
-
-
 def test_rejected_task_is_dead_lettered_with_its_traceback(app, cluster):
     @app.task(name="refuses", acks_late=True, shared=False)
     def refuses():
@@ -393,10 +428,21 @@ def test_rejected_task_is_dead_lettered_with_its_traceback(app, cluster):
     assert (dead["dead"]["reason"], "in refuses" in dead["traceback"]) == ("rejected", True)
 
 
-@pytest.mark.parametrize(("countdown", "keeps_eta"), [(50, True), (3600, False)])
-def test_task_that_an_operator_delivers_early_does_not_wait_for_its_eta(app, cluster, countdown, keeps_eta):
+@pytest.mark.parametrize("protocol", [1, 2])
+@pytest.mark.parametrize("countdown", [50, 3600])
+def test_task_that_an_operator_delivers_early_does_not_wait_for_its_eta(app, cluster, countdown, protocol):
+    app.conf.task_protocol = protocol
     app.send_task("greet", countdown=countdown)
     cluster.request("PATCH", "/v1/queues/celery/messages/1", {"delay_ms": 0})
     with app.connection() as connection:
-        message = connection.default_channel.basic_get("celery")
-        assert bool(message.headers["eta"]) == keeps_eta
+        assert connection.default_channel.basic_get("celery").headers["eta"] is None
+
+
+@pytest.mark.parametrize("change", [None, {"priority": 5}])
+def test_task_keeps_its_eta_if_the_clusters_clock_is_ahead(app, cluster, change):
+    app.send_task("greet", countdown=240)
+    if change:
+        cluster.request("PATCH", "/v1/queues/celery/messages/1", change)
+    cluster.advance_time(300)
+    with app.connection() as connection:
+        assert connection.default_channel.basic_get("celery").headers["eta"]

@@ -13,8 +13,7 @@ from kombu import Connection
 from kombu.transport import redis as redis_transport
 
 import trimaran.kombu  # noqa: F401 - it makes the transport known
-from trimaran.adapters.amqp_arguments import warn_once
-from trimaran.adapters.kombu_options import name_prefix, warn_about_options
+from trimaran.adapters.kombu_options import check_options
 
 URL = "trimaran://127.0.0.1:1"
 WITHOUT_REPLACEMENT = re.compile(
@@ -23,23 +22,19 @@ WITHOUT_REPLACEMENT = re.compile(
 )
 
 
-@pytest.fixture
-def warnings(caplog):
-    def connect_twice(url=URL, **settings):
-        warn_once.cache_clear()
-        caplog.clear()
-        for _ in range(2):
-            warn_about_options(Connection(url, **settings))
-        return caplog.messages
-
-    return connect_twice
+def refusal(url=URL, **settings):
+    try:
+        check_options(Connection(url, **settings))
+    except ValueError as error:
+        return str(error)
+    return None
 
 
 def parameters(function):
     return set(inspect.signature(function).parameters) - {"self", "sock", "kwargs"}
 
 
-def test_every_option_of_redis_and_amqp_takes_effect_or_warns_once_with_its_replacement(warnings):
+def test_every_option_of_redis_and_amqp_takes_effect_or_is_refused_with_its_replacement():
     options = parameters(amqp.Connection.__init__) | set(redis_transport.SentinelChannel.from_transport_options)
     options |= set(re.findall(r"^\* ``(\w+)``", redis_transport.__doc__, re.MULTILINE))
     tls = parameters(amqp.transport.SSLTransport._wrap_socket_sni) | parameters(redis.SSLConnection.__init__)
@@ -51,11 +46,11 @@ def test_every_option_of_redis_and_amqp_takes_effect_or_warns_once_with_its_repl
         "password",
         "virtual_host",
     }
-    found = [(name, warnings(transport_options={name: "4711"})) for name in options]
-    found += [(name, warnings(ssl={name: "4711"})) for name in tls]
-    found += [(name, warnings(f"{url}?{name}=4711")) for name in query - {"ssl"} for url in (URL, f"{URL};{URL}")]
-    assert {name for name, logged in found if not logged} == {"confirm_publish", "ca_certs", "connect_timeout"}
-    for name, (text,) in (each for each in found if each[1]):
+    found = [(name, refusal(transport_options={name: "4711"})) for name in options]
+    found += [(name, refusal(ssl={name: "4711"})) for name in tls]
+    found += [(name, refusal(f"{url}?{name}=4711")) for name in query - {"ssl"} for url in (URL, f"{URL};{URL}")]
+    assert {name for name, text in found if not text} == {"confirm_publish", "ca_certs", "connect_timeout"}
+    for name, text in (each for each in found if each[1]):
         assert f" {name}. " in text
         assert "4711" not in text
         assert text.endswith("Remove it.") == bool(WITHOUT_REPLACEMENT.fullmatch(name)), text
@@ -64,30 +59,39 @@ def test_every_option_of_redis_and_amqp_takes_effect_or_warns_once_with_its_repl
 @pytest.mark.parametrize(
     ("url", "word"),
     [
-        (f"{URL}/1", "virtual_host_as_prefix"),
+        (f"{URL}/1;{URL}/2", "differ in virtual_host"),
         (f"{URL}?ssl_ca_certs=ca.pem", "broker_use_ssl"),
         (f"{URL};{URL}?socket_timeout=1", "socket_timeout"),
         (f"{URL};redis://127.0.0.1:2", "differ in transport"),
     ],
 )
-def test_ignored_part_of_a_url_warns(warnings, url, word):
-    (text,) = warnings(url)
-    assert word in text
+def test_part_of_a_url_without_effect_is_refused(url, word):
+    with pytest.raises(ValueError, match=word):
+        Connection(url).connect()
 
 
-def test_effective_settings_do_not_warn(warnings):
-    options = {"priority_order": "lowest_first", "queue_order_strategy": "sorted", "max_retries": 3}
-    tls = {"cert_reqs": ssl.CERT_REQUIRED}
-    assert not warnings(f"trimaran://ID:SECRET@127.0.0.1:2//;{URL}", heartbeat=120, ssl=tls, transport_options=options)
+@pytest.mark.parametrize(
+    "options", [{"priority_order": "low"}, {"revoke_expired": False}, {"virtual_host_as_prefix": "no"}]
+)
+def test_value_without_effect_is_refused(options):
+    assert next(iter(options)) in refusal(transport_options=options)
 
 
-def test_virtual_host_is_a_prefix_only_on_request_and_survives_a_failover_with_the_key():
+def test_effective_settings_are_accepted():
+    options = {"priority_order": "lowest_first", "queue_order_strategy": "sorted", "revoke_expired": True}
+    options |= dict.fromkeys(
+        parameters(Connection.ensure) - {"obj", "fun"}, 1
+    )  # A publish stores its retry policy there.
+    tls = {"cert_reqs": ssl.CERT_REQUIRED, "server_hostname": None}
+    assert not refusal(f"trimaran://ID:SECRET@127.0.0.1:2//;{URL}", heartbeat=120, ssl=tls, transport_options=options)
+
+
+def test_virtual_host_survives_a_failover_with_the_key():
     url = f"trimaran://ID:SECRET@127.0.0.1:2/staging;{URL}"
-    assert name_prefix(Connection(url)) == ""
-    connection = Connection(url, transport_options={"virtual_host_as_prefix": True, "queue_name_prefix": "shop-"})
+    connection = Connection(url, transport_options={"queue_name_prefix": "shop-"})
     connection.maybe_switch_next()
-    for each in (connection, connection.clone()):
-        assert (name_prefix(each), each.transport._credentials["key"]) == ("shop-staging-", "ID:SECRET")
+    for each in (connection.transport, connection.clone().transport):
+        assert (each.virtual_host.cluster_name("q"), each._credentials["key"]) == ("shop-staging-q", "ID:SECRET")
 
 
 NAME_TEST = re.compile(

@@ -1,5 +1,8 @@
 """Celery's `rpc://` declares its reply queue before every task. That costs no request, and loses no result."""
 
+import subprocess
+import sys
+
 import pytest
 from celery.app.task import Context
 
@@ -33,8 +36,8 @@ def reads(app, monkeypatch):
     return found
 
 
-def store_result(app, task_id):
-    app.backend.store_result(task_id, 7, "SUCCESS", request=Context(reply_to=app.thread_oid))
+def store_result(app, task_id, state="SUCCESS"):
+    app.backend.store_result(task_id, 7, state, request=Context(reply_to=app.thread_oid))
 
 
 def test_reply_queue_is_not_read_again_while_it_is_consumed(call, app, reads):
@@ -83,3 +86,57 @@ def test_results_for_a_caller_that_has_exited_are_retried_in_limited_numbers(app
         store_result(app, f"late-{number}")
         assert len(kombu_replies._RESENDING) <= 2
     eventually_blocking(lambda: not kombu_replies._RESENDING)
+
+
+@pytest.mark.parametrize(("earlier", "is_same_process"), [("STARTED", False), ("SUCCESS", True)])
+def test_resent_state_does_not_follow_a_later_one(app, cluster, monkeypatch, earlier, is_same_process):
+    app.conf.result_backend = "rpc://"
+    monkeypatch.setattr(kombu_replies, "RESEND_DELAYS_S", (0.5,))
+    replies = cluster.queue(app.thread_oid)
+    store_result(app, "task", earlier)
+    replies.create()
+    if is_same_process:
+        store_result(app, "task")
+    else:
+        replies.send("SUCCESS")
+    store_result(app, "other", "STARTED")
+    kombu_replies.resend_later("", "last", lambda: replies.core.send("last"))
+    eventually_blocking(lambda: not kombu_replies._RESENDING)
+    assert replies.info()["ready"] == 3
+
+
+CALLERS = """
+import sys
+def patch():
+    from gevent import monkey
+    monkey.patch_all()
+if sys.argv[2] == "greenlets":
+    patch()
+import celery, threading, trimaran.kombu
+from celery.app.task import Context
+app = celery.Celery(broker=sys.argv[1], backend="rpc://")
+if sys.argv[2] == "preloaded":
+    patch()
+results = []
+def call(number):
+    result = app.send_task("greet")
+    app.backend.store_result(result.id, number, "SUCCESS", request=Context(reply_to=app.thread_oid))
+    results.append(result.get(timeout=20))
+for first in range(0, 12, 4):
+    callers = [threading.Thread(target=call, args=[first + number]) for number in range(4)]
+    for step in (threading.Thread.start, threading.Thread.join):
+        list(map(step, callers))
+    del callers
+    assert len(results) == first + 4
+print(sorted(results) == list(range(12)))
+"""
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "callers", ["threads", "greenlets", "preloaded"], ids=["threads", "gevent", "gevent-preloaded"]
+)
+def test_short_lived_callers_each_get_their_result(cluster, callers):
+    command = [sys.executable, "-c", CALLERS, cluster.url.replace("http", "trimaran"), callers]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=100)
+    assert done.stdout == "True\n", done.stderr

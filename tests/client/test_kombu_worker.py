@@ -97,7 +97,8 @@ def test_revocation_cancels_a_delayed_task_and_reports_it(app, cluster, tmp_path
     app.conf.result_backend = "rpc://"
     with worker(app, tmp_path / "log", "--pool", pool) as wait_for:
         eventually_blocking(lambda: app.control.ping(limit=1))  # With gevent, it hears commands only after it is ready.
-        revoked, terminated, kept = (app.send_task("greet", countdown=WEEK_S) for _ in range(3))
+        ids = (None, "too long for a key " * 20, None)
+        revoked, terminated, kept = (app.send_task("greet", countdown=WEEK_S, task_id=each) for each in ids)
         cluster.queue("celery", str).send("of another producer", key=revoked.id, delay=WEEK_S)
         revoked.revoke()
         app.control.broadcast("terminate", {"signal": "TERM", "task_id": [terminated.id]})

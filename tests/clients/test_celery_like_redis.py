@@ -200,16 +200,11 @@ def test_killed_workers_task_runs_again_on_another_worker(site):
     assert site.outcome(task) == ("SUCCESS", 2)
 
 
-def test_task_that_expires_in_a_backlog_does_not_run(site):
-    with site.app.connection(transport_options={"revoke_expired": True}) as connection:
-        with_option = site.send(queue="backlog", expires=0.2, connection=connection)
-    by_default, kept = (site.send(queue="backlog", expires=seconds) for seconds in (0.2, 3600))
+def test_task_that_expires_in_a_backlog_is_revoked(site):
+    expired, kept = (site.send(queue="backlog", expires=seconds) for seconds in (0.2, 3600))
     site.finished(site.send(countdown=0.5))  # Both the broker's clock and the worker's have now passed the expiry.
     site.app.control.add_consumer("backlog")
-    assert site.outcome(kept) == ("SUCCESS", 1)
-    assert (site.stored(with_option)["status"], site.runs(with_option)) == ("REVOKED", 0)
-    expected = site.differs("revoke_expired", redis="REVOKED", trimaran="PENDING")
-    assert (site.stored(by_default)["status"], site.runs(by_default)) == (expected, 0)
+    assert [site.outcome(kept), site.outcome(expired)] == [("SUCCESS", 1), ("REVOKED", 0)]
 
 
 def test_chord_collects_more_than_a_mebibyte_of_results(site):

@@ -1,7 +1,7 @@
 """Translation of RabbitMQ's `x-` arguments, in which kombu expresses queue options, to queue settings."""
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any
 
@@ -9,48 +9,82 @@ RETENTION_MIN_S = 60
 UNUSED_MIN_S = 1
 DURATION_MAX_S = 366 * 24 * 3600
 OVERFLOW = {"drop-head": "drop_oldest", "reject-publish": "reject"}
-ALWAYS_MET = frozenset({"x-max-priority", "x-queue-type", "x-queue-mode", "x-ha-policy", "x-queue-leader-locator"})
+ALWAYS_MET = frozenset({"x-max-priority", "x-queue-mode", "x-ha-policy", "x-queue-leader-locator"})
 """Arguments that need no setting: every queue has priorities, is replicated, and is on disk."""
+_DEAD_LETTER_REMEDY = 'Set x-dead-letter-exchange to "", and x-dead-letter-routing-key to the name of a queue'
 REMEDIES = {
-    "x-dead-letter-exchange": 'Use queue_arguments={"dead_letter_queue": "NAME"}',
-    "x-dead-letter-routing-key": 'Use queue_arguments={"dead_letter_queue": "NAME"}',
-    "x-consumer-timeout": "Leases are extended for as long as the consumer holds a message",
+    "x-dead-letter-exchange": _DEAD_LETTER_REMEDY,
+    "x-dead-letter-routing-key": _DEAD_LETTER_REMEDY,
+    "x-consumer-timeout": "Remove it: leases are extended for as long as the consumer holds a message",
+    "x-message-ttl": "Give a time from a minute to a year, or publish each message with an expiration",
+    "x-expires": "Give a time of up to a year",
+    "x-max-length": "Give a limit of at least 1",
+    "x-max-length-bytes": "Give a limit of at least 1",
+    "x-overflow": f"Use one of {', '.join(OVERFLOW)}",
+    "x-delivery-limit": "Give a limit below 1000, or -1 for none",
 }
 log = logging.getLogger("trimaran")
 
 
-def queue_settings(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings for a queue with these arguments. Those without `x-` are settings, and take precedence."""
+def queue_settings(
+    arguments: Mapping[str, Any], cluster_name: Callable[[str], str], *, is_temporary: bool
+) -> dict[str, Any]:
+    """Return the settings for a queue with these arguments. Those without `x-` are settings, and take precedence.
+
+    `cluster_name` gives the name that a kombu queue has in the cluster. Raises `ValueError` for an argument that cannot
+    take effect. Only the lifetimes of a temporary queue are rounded to what the cluster allows, because Celery gives
+    its event queues a time to live of five seconds.
+    """
+    own = {name: value for name, value in arguments.items() if not name.startswith("x-")}
     settings: dict[str, Any] = {}
     for name, value in arguments.items():
-        if name == "x-expires":
-            if value:
-                settings["delete_unused_after"] = min(max(int(value) / 1000, UNUSED_MIN_S), DURATION_MAX_S)
-        elif name == "x-message-ttl":
-            if value:
-                settings["retention"] = min(max(int(value) / 1000, RETENTION_MIN_S), DURATION_MAX_S)
-        elif name in ("x-max-length", "x-max-length-bytes") and value:
-            settings["messages_max" if name == "x-max-length" else "bytes_max"] = int(value)
-            settings["overflow"] = OVERFLOW.get(arguments.get("x-overflow", "drop-head"), "reject")
-            # With `reject-publish`, a program may rely on the limit to bound the unacked messages too.
-            if name == "x-max-length" and arguments.get("overflow", settings["overflow"]) != "reject":
-                settings["count_only_ready"] = True
-        elif name == "x-delivery-limit" and int(value) < 1000:
+        if name not in own and name not in ALWAYS_MET and value is not None:
+            if (translated := _translate(name, value, arguments, is_temporary=is_temporary)) is None:
+                refuse_arguments("queue", {name: value})
+            settings |= translated or {}
+    if target := arguments.get("x-dead-letter-routing-key"):
+        settings |= {"dead_letter_queue": cluster_name(target), "on_expiry": "dead_letter"}
+        if settings.get("overflow") == "drop_oldest":
+            settings["overflow"] = "dead_letter"
+    # With `reject-publish`, a program may rely on the limit to bound the unacked messages too.
+    if "messages_max" in settings and (settings | own)["overflow"] != "reject":
+        settings["count_only_ready"] = True
+    return settings | own
+
+
+def _translate(name: str, value: Any, arguments: Mapping[str, Any], *, is_temporary: bool) -> dict[str, Any] | None:
+    """Return the settings that one argument stands for, or None if it has no translation."""
+    match name:
+        case "x-expires" if is_temporary or int(value) <= 1000 * DURATION_MAX_S:
+            seconds = min(max(int(value) / 1000, UNUSED_MIN_S), DURATION_MAX_S)
+            return {"delete_unused_after": seconds} if value else {}
+        case "x-message-ttl" if is_temporary or RETENTION_MIN_S <= int(value) / 1000 <= DURATION_MAX_S:
+            return {"retention": min(max(int(value) / 1000, RETENTION_MIN_S), DURATION_MAX_S)}
+        case "x-max-length" | "x-max-length-bytes" if int(value) > 0:
+            limit = "messages_max" if name == "x-max-length" else "bytes_max"
+            return {limit: int(value), "overflow": OVERFLOW.get(arguments.get("x-overflow") or "drop-head")}
+        case "x-delivery-limit" if int(value) < 1000:
             # `x-delivery-limit` counts only redeliveries, and -1 means unlimited.
-            settings["attempts_max"] = max(int(value) + 1, 0)
-        elif name.startswith("x-") and name not in ALWAYS_MET and not (name == "x-overflow" and value in OVERFLOW):
-            warn_ignored("queue", {name: value})
-    return settings | {name: value for name, value in arguments.items() if not name.startswith("x-")}
+            return {"attempts_max": max(int(value) + 1, 0)}
+        case "x-single-active-consumer":
+            return {"single_active": bool(value)}
+    is_met = {
+        "x-overflow": value in tuple(OVERFLOW),
+        "x-queue-type": value in ("classic", "quorum"),
+        "x-dead-letter-exchange": value == "" and bool(arguments.get("x-dead-letter-routing-key")),
+        "x-dead-letter-routing-key": arguments.get("x-dead-letter-exchange") == "",
+    }
+    return {} if is_met.get(name) else None
 
 
-def warn_ignored(subject: str, arguments: Mapping[str, Any] | None) -> None:
-    """Log that these arguments of a queue, an exchange, a binding or a consumer have no effect."""
+def refuse_arguments(subject: str, arguments: Mapping[str, Any] | None) -> None:
+    """Raise `ValueError` if there are any arguments of a queue, an exchange, a binding, a consumer or a publish."""
     for name, value in (arguments or {}).items():
         remedy = REMEDIES.get(name, "Remove it")
-        warn_once(f"Trimaran does not support the {subject} argument {name}={value!r}, and ignores it. {remedy}.")
+        raise ValueError(f"Trimaran does not support the {subject} argument {name}={value!r}. {remedy}.")
 
 
 @lru_cache(maxsize=1000)
 def warn_once(text: str) -> None:
-    """Log a warning, unless it was logged before. kombu repeats its declarations."""
+    """Log a warning, unless it was logged before."""
     log.warning("%s", text)

@@ -8,22 +8,22 @@ import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from kombu.utils.json import loads
 
 from trimaran import AsyncMessage, NotFound, TrimaranError
-from trimaran.adapters.amqp_arguments import warn_ignored
-from trimaran.adapters.kombu_envelopes import (
-    COMPRESSED,
-    PART_OF,
-    drop_overridden_eta,
-)
+from trimaran.adapters.amqp_arguments import refuse_arguments
+from trimaran.adapters.kombu_envelopes import COMPRESSED, PART_OF, due_time, task_fields
+from trimaran.adapters.kombu_presence import AUTO_DELETE, FETCHER_SUFFIX, LIFETIME_TAG
 from trimaran.adapters.kombu_replies import has_consumer, register_consumer
 from trimaran.adapters.kombu_topology import Topology
 from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.background import LOOP
+from trimaran.client.names import sanitize_name
 from trimaran.client.prefetcher import Prefetcher
+from trimaran.client.workers import new_worker_name
 
 RESULT_ACK_FACTOR = 10
 """The ack of a result of Celery's `rpc://` backend may be delayed this many times longer than the ack of a task.
@@ -38,6 +38,8 @@ An operator may have turned on one of the settings in `LIMITS_ON_UNACKED`. The c
 """
 LIMITS_ON_UNACKED = ("fifo", "concurrency_max", "group_concurrency_max", "messages_max", "bytes_max")
 """If a queue has one of these settings, a message that is not acked yet can block other messages."""
+ETA_WAIT_MAX = timedelta(seconds=1)
+"""If less than this is left of a delivered task's ETA, the worker just waits, and the cluster is not asked why."""
 log = logging.getLogger("trimaran")
 
 
@@ -51,7 +53,7 @@ class ConsumingChannel(Topology):
     def __init__(self, connection: Any, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
         self._notify = connection.notify
-        self._prefetcher = Prefetcher(self._on_fetched)
+        self._prefetcher = Prefetcher(self._on_fetched, name=new_worker_name() + FETCHER_SUFFIX)
         self._parts: dict[str, str] = {}
         """The text received so far of each reply to a Celery control command that was split into several messages.
 
@@ -64,6 +66,8 @@ class ConsumingChannel(Topology):
 
         With `no_ack`, each message is acked before the callback runs.
         """
+        self._callbacks_by_tag: dict[str, tuple[str, Callable[[Any], None], bool]] = {}
+        """The same for each consumer. Of several consumers of one queue, the newest gets its messages."""
         self._keep_alives: dict[str, Future[None]] = {}
         """The tasks that keep temporary queues from expiring, by consumer tag."""
         self.deferrable: set[str] = set()
@@ -91,6 +95,7 @@ class ConsumingChannel(Topology):
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         """Limit the number of unsettled messages on this channel to `prefetch_count`."""
+        refuse_arguments("prefetch", {"prefetch_size": prefetch_size} if prefetch_size else None)
         super().basic_qos(prefetch_size, prefetch_count, apply_global)
         LOOP.run(self._prefetcher.resume(prefetch_count))
 
@@ -98,16 +103,19 @@ class ConsumingChannel(Topology):
         self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **options: Any
     ) -> None:
         """Start fetching messages from a queue for `callback`."""
-        warn_ignored("consumer", options.get("arguments"))
+        refuse_arguments("consumer", options.get("arguments"))
         if (info := self._info(queue)) is not None:
+            self._refuse_if_owned(queue, info)
             warn_celery_about_rules(info)
         target = self._queue(queue)
         self._consumers[consumer_tag] = queue
-        self._callbacks[target.name] = queue, callback, no_ack
+        self._callbacks[target.name] = self._callbacks_by_tag[consumer_tag] = queue, callback, no_ack
         if (strategy := self._transport_options.get("queue_order_strategy")) in ("priority", "sorted"):
             names = sorted(self._consumers.values()) if strategy == "sorted" else self._consumers.values()
             self._prefetcher.ranks = {self._queue(name).name: rank for rank, name in enumerate(names)}
         LOOP.run(self._prefetcher.add_queue(target.core, self._lease(queue)))
+        if queue in self._temporary or (info and info["settings"]["tags"].get(LIFETIME_TAG) == AUTO_DELETE):
+            self._show_presence(queue)
         if queue in self._temporary:
             self._delete_at_exit(queue)
             self._expire_when_abandoned(queue)
@@ -115,12 +123,16 @@ class ConsumingChannel(Topology):
         if queue == self._reply_queue and queue in self._restorable:
             register_consumer(queue, self)
 
+    def is_consuming(self, queue: str) -> bool:
+        """Internal: whether this channel has a consumer of `queue`."""
+        return queue in self._consumers.values()
+
     def is_waiting_for(self, queue: str) -> bool:
         """Internal: whether this channel is waiting for messages from `queue`.
 
         If so, the cluster tells the channel at once when the queue is deleted.
         """
-        return queue in self._consumers.values() and self._prefetcher.is_waiting_for(self._queue(queue).core)
+        return self.is_consuming(queue) and self._prefetcher.is_waiting_for(self._queue(queue).core)
 
     def _on_fetched(self, error: Exception | None) -> None:
         if isinstance(error, NotFound):
@@ -142,19 +154,27 @@ class ConsumingChannel(Topology):
             self._notify(failure)
 
     def basic_cancel(self, consumer_tag: str) -> None:
-        """Stop a consumer. If the consumer's queue is exclusive or auto-delete, delete the queue."""
+        """Stop a consumer. If it was the last consumer of an exclusive or auto-delete queue, delete the queue."""
         if (queue := self._consumers.pop(consumer_tag, None)) is None:
             return
+        del self._callbacks_by_tag[consumer_tag]
+        self._callbacks |= {self._queue(each[0]).name: each for each in self._callbacks_by_tag.values()}
         self.deferrable.clear()
         LOOP.run(self._prefetcher.remove_queue(self._queue(queue).core))
         self._parts.clear()
         for timer in filter(None, (self._ack_timer, self._keep_alives.pop(consumer_tag, None))):
             timer.cancel()
+        if any(channel.is_consuming(queue) for channel in list(self.connection.channels)):
+            return
         if queue in self._temporary:
             self.discard(queue)
+        elif self._is_shared(queue):
+            LOOP.run(self._presence.end(self._queue(queue).name))
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         """Return one message without waiting, or None if the queue is empty."""
+        if info := self._info(queue):
+            self._refuse_if_owned(queue, info)
         try:
             message = LOOP.run(self._prefetcher.get(self._queue(queue).core, self._lease(queue)))
         except NotFound:
@@ -226,7 +246,8 @@ class ConsumingChannel(Topology):
             payload["properties"]["delivery_tag"] = message.receipt
             payload["properties"]["delivery_info"]["redelivered"] = message.attempt > 1
             converted = self.Message(payload, channel=self)
-            drop_overridden_eta(converted.headers)
+            if self._was_started_early(message, task_fields(payload).get("eta")):
+                converted.headers["eta"] = None  # Otherwise Celery's worker would hold the task until its ETA.
             if payload.get(COMPRESSED):
                 # `encode` compressed this body and added a `compression` header. kombu has now decompressed the body.
                 # Remove the header, because the application may reuse these headers to publish an uncompressed body.
@@ -238,6 +259,21 @@ class ConsumingChannel(Topology):
         if no_ack:
             self.basic_ack(message.receipt)
         return converted
+
+    def _was_started_early(self, message: AsyncMessage[str], eta: Any) -> bool:
+        """Whether an operator has rescheduled a task, so that the cluster has delivered it before its ETA.
+
+        Only the cluster's records decide, because this machine's clock may differ from the cluster's. In any doubt, the
+        task keeps its ETA.
+        """
+        with suppress(ValueError, TypeError, TrimaranError):  # Celery reports an invalid ETA itself.
+            if eta and (due := due_time(eta)) - datetime.now(UTC) > ETA_WAIT_MAX:
+                path = f"{message.queue.path}/messages/{message.id}"
+                if any(each["event"] == "changed" for each in self._client.request("GET", f"{path}/history")["events"]):
+                    return (
+                        due - datetime.fromisoformat(self._client.request("GET", path)["last_delivered"]) > ETA_WAIT_MAX
+                    )
+        return False
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
         """Ack a message. With `multiple`, also ack every message that this channel delivered before that message.
@@ -285,20 +321,19 @@ class ConsumingChannel(Topology):
             message.traceback = traceback
 
     async def _reject(self, message: AsyncMessage[str]) -> None:
-        """Dead-letter a rejected message, or discard it if keeping it would take up room in a queue of limited size.
+        """Dead-letter a rejected message.
 
-        If a queue has no dead-letter queue, its dead letters stay in the queue and count towards its `max_length`.
-        Rejected messages would eventually fill such a queue, so they are discarded, as in RabbitMQ.
+        If a queue has no dead-letter queue, its dead letters stay in it. If they count towards a size limit, they would
+        eventually fill the queue. Such a queue therefore gets a dead-letter queue first, if the access key allows that.
         """
-        discards = False
-        if message.queue.name in self._bounded:
+        name = message.queue.name
+        if any(info["queue"] == name and _dead_letters_fill(info) for info in list(self._infos.values())):
             with suppress(TrimaranError):
-                settings = (await self._client.queue(message.queue.name).core.info())["settings"]
-                discards = (settings["messages_max"] or settings["bytes_max"]) and not settings["dead_letter_queue"]
-        if discards:
-            await message.ack("rejected")
-        else:
-            await message.dead_letter("rejected")
+                queue = self._client.queue(name).core
+                if _dead_letters_fill(await queue.info()):
+                    dead_letters = await self._client.queue(sanitize_name(f"{name}-dead")).core.create()
+                    await queue.create(dead_letter_queue=dead_letters.name)
+        await message.dead_letter("rejected")
 
     def basic_recover(self, requeue: bool = False) -> None:
         """Release all unsettled messages."""
@@ -308,3 +343,10 @@ class ConsumingChannel(Topology):
     def _settle(self, receipt: str, action: Callable[[AsyncMessage[str]], Awaitable[None]]) -> Any:
         self.deferrable.discard(receipt)
         return LOOP.start(self._prefetcher.settle(receipt, action))
+
+
+def _dead_letters_fill(info: dict[str, Any]) -> bool:
+    """Whether the queue that `info` describes is a lasting one whose dead letters count towards its size limit."""
+    settings = info["settings"]
+    is_limited = settings["bytes_max"] or (settings["messages_max"] and not settings["count_only_ready"])
+    return bool(is_limited and not settings["dead_letter_queue"] and not settings["delete_unused_after_ms"])

@@ -1,33 +1,39 @@
-"""Reads the settings of a kombu connection, and warns about Redis and AMQP settings that have no effect here."""
+"""Reads the settings of a kombu connection, and refuses the Redis and AMQP settings that can have no effect here."""
 
 import ssl
 from typing import Any
 
 from kombu.utils.url import parse_url
 
-from trimaran.adapters.amqp_arguments import warn_once
-
 CHOICES = {
+    "virtual_host_as_prefix": ("True", "False", "true", "false"),
     "priority_order": ("highest_first", "lowest_first"),
     "queue_order_strategy": ("round_robin", "priority", "sorted"),
 }
 """The allowed values of each transport option that has a fixed set of values."""
 SUPPORTED = {
-    "transport option": "key queue_name_prefix virtual_host_as_prefix revoke_expired confirm_publish "
+    "transport option": "key queue_name_prefix confirm_publish "
     # The following options configure kombu's own retries.
-    "max_retries interval_start interval_step interval_max connect_retries_timeout errback callback retry_errors",
+    "max_retries interval_start interval_step interval_max connect_retries_timeout errback callback on_revive "
+    "retry_errors",
     "connection parameter": "transport hostname port userid password virtual_host ssl connect_timeout",
     "ssl option": "ca_certs",
 }
 """For each kind of setting, a space-separated list of the settings that this transport supports."""
-HARMLESS_VALUES = {"cert_reqs": ssl.CERT_REQUIRED, "check_hostname": True, "server_hostname": None, "heartbeat": 120}
-"""Settings that the transport ignores, each with a value that needs no warning.
+HARMLESS_VALUES = {
+    "cert_reqs": ssl.CERT_REQUIRED,
+    "check_hostname": True,
+    "revoke_expired": True,
+    "heartbeat": 120,
+}
+"""Settings that the transport does not read, each with a value that it accepts.
 
-The three TLS values ask for what the client does anyway. A `heartbeat` of 120 is Celery's default, so it does not show
-that the user asked for heartbeats.
+The first three values ask for what the transport does anyway. A `heartbeat` of 120 is Celery's default, so it does not
+show that the user asked for heartbeats.
 """
 _REMEDIES = {
-    "Use the transport option queue_name_prefix": "global_keyprefix fanout_prefix virtual_host",
+    "Use the broker URL's path, or the transport option queue_name_prefix": "global_keyprefix fanout_prefix "
+    "virtual_host",
     "Every queue has the priorities 0 to 9. For the order of Redis, set the transport option priority_order to "
     '"lowest_first"': "priority_steps sep",
     "A worker extends its leases while it lives. To change them, set the queue's lease_ms": "visibility_timeout "
@@ -58,40 +64,26 @@ def url_parts(connection: Any) -> list[dict[str, Any]]:
     return [*map(parse_url, connection.alt), connection._initial_params]
 
 
-def name_prefix(connection: Any) -> str:
-    """Return the prefix that this connection adds to the name of every queue and topic."""
-    options = connection.transport_options
-    hosts = _virtual_hosts(connection) if options.get("virtual_host_as_prefix") else []
-    return str(options.get("queue_name_prefix", "")) + (f"{hosts[0]}-" if hosts else "")
-
-
-def warn_about_options(connection: Any) -> None:
-    """Warn of each setting that has no effect. Values are not logged, because some are secret."""
-    options = connection.transport_options
+def check_options(connection: Any) -> None:
+    """Raise `ValueError` for the first setting that has no effect. Values are not shown, because some are secret."""
     urls = url_parts(connection)
-    _warn("transport option", options)
+    _check("transport option", connection.transport_options)
     for parts in urls:
-        _warn("connection parameter", {name: value for name, value in parts.items() if value})
-        _warn("ssl option", parts["ssl"] if isinstance(parts.get("ssl"), dict) else {})
+        _check("connection parameter", {name: value for name, value in parts.items() if value})
+        _check("ssl option", parts["ssl"] if isinstance(parts.get("ssl"), dict) else {})
     for name in ("transport", "userid", "virtual_host", "ssl"):
-        if any(parts.get(name) not in (None, urls[0].get(name)) for parts in urls[1:-1]):
-            warn_once(f"The broker URLs differ in {name}, but Trimaran uses one value for all nodes. Make them equal.")
-    if (hosts := _virtual_hosts(connection)) and not options.get("virtual_host_as_prefix"):
-        warn_once(
-            f"Trimaran ignores the virtual host or database {hosts[0]!r}, so applications that differ only in it share "
-            "their queues. Remove it from the broker URL, or set the transport option virtual_host_as_prefix."
-        )
+        if len({str(parts.get(name) or "").rstrip("/") for parts in urls[:-1]} - {""}) > 1:
+            raise ValueError(f"The broker URLs differ in {name}, but all nodes need the same value. Make them equal.")
 
 
-def _virtual_hosts(connection: Any) -> list[str]:
-    return [host for parts in url_parts(connection) if (host := str(parts["virtual_host"] or "").strip("/"))]
-
-
-def _warn(kind: str, settings: dict[str, Any]) -> None:
+def _check(kind: str, settings: dict[str, Any]) -> None:
     for name, value in list(settings.items()):
         # kombu's Redis transport puts `ssl_` before the name of each TLS option, as in `ssl_ca_certs`.
         plain = name.removeprefix("ssl_")
         choices = CHOICES.get(name, ())
-        if not (name in SUPPORTED[kind].split() or value in choices or (plain, value) in HARMLESS_VALUES.items()):
+        is_harmless = value is None or (plain, value) in HARMLESS_VALUES.items()
+        if not (name in SUPPORTED[kind].split() or str(value) in choices or is_harmless):
             remedy = f"Use one of {', '.join(choices)}" if choices else REMEDIES.get(plain, "Remove it")
-            warn_once(f"Trimaran ignores the {kind} {name}. {remedy}.")
+            raise ValueError(
+                f"Trimaran does not support {'this value of ' if choices else ''}the {kind} {name}. {remedy}."
+            )

@@ -2,26 +2,34 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import time
 from functools import lru_cache, partial
 from typing import Any
 from uuid import uuid4
 
+from amqp.exceptions import ChannelError
 from kombu.entity import TRANSIENT_DELIVERY_MODE
 
 from trimaran import APIError, NotFound
+from trimaran.adapters.amqp_arguments import refuse_arguments
+from trimaran.adapters.kombu_apps import is_celery_event_exchange
 from trimaran.adapters.kombu_envelopes import (
     BODY_BYTES_MAX,
     PART_OF,
+    check_unchanged,
+    decode_own_body,
     encode,
+    encoded_text,
+    mark_protocol_1,
     send_options,
+    task_fields,
 )
-from trimaran.adapters.kombu_replies import resend_later
-from trimaran.adapters.kombu_topology import LITERAL_KEY, NO_KEY, Topology, has_wildcards, is_celery_event_exchange
+from trimaran.adapters.kombu_replies import cancel_resend, resend_later
+from trimaran.adapters.kombu_topology import LITERAL_KEY, NO_KEY, Topology, has_wildcards
 from trimaran.client.background import LOOP
 from trimaran.client.codec import Unlabelled
-from trimaran.client.names import sanitize_name
 from trimaran.client.options import Options, encode_options
 
 CONTROL_REPLY_EXCHANGE = re.compile(r"reply\..+\.pidbox")
@@ -37,6 +45,9 @@ process that exits without flushing the buffer.
 """
 RPC_REPLY_QUEUE = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 """Matches the name of a queue in which Celery's `rpc://` backend collects results. Such a name is a UUID."""
+FINAL_STATES = ("SUCCESS", "FAILURE", "REVOKED")
+NO_ROUTE = 312
+"""AMQP's reply code for a mandatory message that reaches no queue."""
 PRIORITY_RETRY_INTERVAL_S = 5.0
 """How long `_send` remembers that a queue refuses messages with a priority.
 
@@ -54,30 +65,56 @@ class ProducingChannel(Topology):
         self._priority_refused_s: dict[str, float] = {}
         """For each queue, the monotonic time at which the queue last refused a message for having a priority."""
 
-    def basic_publish(self, message: dict[str, Any], exchange: str = "", routing_key: str = "", **_: Any) -> None:
+    def basic_publish(
+        self,
+        message: dict[str, Any],
+        exchange: str = "",
+        routing_key: str = "",
+        mandatory: bool = False,
+        immediate: bool = False,
+        **arguments: Any,
+    ) -> None:
         """Publish a message to `exchange`. If `exchange` is empty, send the message to the queue named `routing_key`.
 
-        Tasks and their results are never sent in the background: the call waits for the cluster's response.
+        Tasks and their results are never sent in the background: the call waits for the cluster's response. It raises
+        `TimeoutError` after `timeout` or `confirm_timeout`, and `ChannelError` if a `mandatory` message has no queue.
         """
-        self._inplace_augment_message(message, exchange, routing_key)
-        body = encode(message)
-        options = send_options(message, self._get_message_priority(message), self._transport_options)
-        is_transient = message["properties"].get("delivery_mode") == TRANSIENT_DELIVERY_MODE
+        refuse_arguments("publish", {"immediate": immediate} if immediate else None)
+        check_unchanged(message["headers"], "headers")
+        check_unchanged(message["properties"], "properties")
+        mark_protocol_1(message)
+        envelope = message | {"body": encoded_text(message)}
+        self._inplace_augment_message(envelope, exchange, routing_key)
+        body = encode(envelope)
+        priority = self._get_message_priority(message)
+        options = send_options(message, priority, self._transport_options)
+        timeout_s = min(filter(None, (arguments.get("timeout"), arguments.get("confirm_timeout"))), default=None)
+        may_be_lost = not mandatory and "task" not in task_fields(message)
+        is_transient = may_be_lost and message["properties"].get("delivery_mode") == TRANSIENT_DELIVERY_MODE
         if exchange:
-            self._publish(body, exchange, routing_key, options, is_transient and "task" not in message["headers"])
+            if not self._publish(body, exchange, routing_key, options, timeout_s, is_transient) and mandatory:
+                text = f"the exchange {exchange} has no binding for the routing key {routing_key!r}"
+                raise ChannelError(text, reply_code=NO_ROUTE)
             return
+        task_id = message["properties"].get("correlation_id")
+        is_result = may_be_lost and task_id and RPC_REPLY_QUEUE.fullmatch(routing_key)
+        if is_result:
+            cancel_resend(routing_key, task_id)
         try:
-            self._send(routing_key, body, options, has_own_priority=bool(self._get_message_priority(message)))
+            self._send(routing_key, body, options, timeout_s, has_own_priority=bool(priority))
         except NotFound:
             # If the message is a task's result, retry the send in the background. Raising would make the task fail. A
             # retry can succeed, because the process that enqueued the task recreates its reply queue if it still runs.
-            is_reply = message["properties"].get("correlation_id") and RPC_REPLY_QUEUE.fullmatch(routing_key)
-            if is_reply and "task" not in message["headers"]:
-                resend_later(partial(self._queue(routing_key).core.send, body, **options))
-            elif not is_transient:
+            if not is_result and not is_transient:
                 raise
+            if is_result and _is_final(message):
+                resend_later(
+                    routing_key, task_id, partial(self._queue(routing_key).core.send, Unlabelled(body), **options)
+                )
 
-    def _send(self, queue: str, body: str, options: Options, *, has_own_priority: bool) -> None:
+    def _send(
+        self, queue: str, body: str, options: Options, timeout_s: float | None, *, has_own_priority: bool
+    ) -> None:
         """Send a message directly to a queue.
 
         With `priority_order="lowest_first"`, the transport gives the highest priority to a message for which the
@@ -87,17 +124,25 @@ class ProducingChannel(Topology):
         if "priority" in options and not has_own_priority:
             if time.monotonic() - self._priority_refused_s.get(queue, float("-inf")) > PRIORITY_RETRY_INTERVAL_S:
                 try:
-                    self._queue(queue).send(Unlabelled(body), **options)
+                    self._send_once(queue, body, options, timeout_s)
                     return
                 except APIError as rejection:
                     if rejection.error_type != "priority-not-allowed":
                         raise
                 self._priority_refused_s[queue] = time.monotonic()
             del options["priority"]
-        self._queue(queue).send(Unlabelled(body), **options)
+        self._send_once(queue, body, options, timeout_s)
 
-    def _publish(self, body: str, exchange: str, routing_key: str, options: Options, is_transient: bool) -> None:
-        """Publish a message to an exchange.
+    def _send_once(self, queue: str, body: str, options: Options, timeout_s: float | None) -> None:
+        if timeout_s is None:
+            self._queue(queue).send(Unlabelled(body), **options)
+        else:
+            LOOP.run(asyncio.wait_for(self._queue(queue).core.send(Unlabelled(body), **options), timeout_s))
+
+    def _publish(
+        self, body: str, exchange: str, routing_key: str, options: Options, timeout_s: float | None, is_transient: bool
+    ) -> bool:
+        """Publish a message to an exchange, and return whether a queue is known to have got it.
 
         A Celery worker's monitoring events, and its replies to control commands, are buffered and sent in the
         background.
@@ -116,14 +161,25 @@ class ProducingChannel(Topology):
             parts = [body[at : at + BODY_BYTES_MAX] for at in range(0, len(body), BODY_BYTES_MAX)]
         if attributes:
             options["attributes"] = attributes
+        topic = self._client.topic(self._host.cluster_name(exchange), str)
+        queues: list[str] = []
         for part in parts:
             if is_buffered and LOOP.has_thread and not LOOP.is_shut_down and self.connection.belongs_to_this_process:
                 message = encode_options(options) | {"body": part, "routing_key": routing_key}
                 self.connection.publisher.publish(self._topic(exchange), message)
+            elif timeout_s is None:
+                queues = topic.publish(Unlabelled(part), routing_key=routing_key, **options)
             else:
-                topic = self._client.topic(sanitize_name(self._prefix + exchange), str)
-                topic.publish(Unlabelled(part), routing_key=routing_key, **options)
+                publish = topic.core.publish(Unlabelled(part), routing_key=routing_key, **options)
+                queues = LOOP.run(asyncio.wait_for(publish, timeout_s))
+        return bool(queues)
 
     def encode_body(self, body: str | bytes, encoding: str | None = None) -> tuple[str, str | None]:
         """Leave text unencoded so that it is readable in the queue, and encode bytes as base64."""
         return (body, None) if isinstance(body, str) else super().encode_body(body, "base64")
+
+
+def _is_final(result: dict[str, Any]) -> bool:
+    """Whether a result is the last one of its task. A resent earlier state could arrive after a later one."""
+    body = decode_own_body(result)
+    return body is not None and body.get("status", FINAL_STATES[0]) in FINAL_STATES

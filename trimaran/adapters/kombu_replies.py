@@ -5,18 +5,25 @@ declaration is useful only if the queue has been deleted. While this process con
 skips the declaration. If the queue is deleted, the cluster tells the consumer, and the consumer recreates the queue.
 
 A task may finish in the short time between the deletion and the recreation. A worker that finds the reply queue missing
-therefore sends the result again a little later.
+therefore sends the task's final state again a little later.
+
+The queue's name comes from the id of the thread or greenlet that sends the task, and those ids are reused. Each thread
+or greenlet has its own backend, which goes on consuming after its owner has ended. `share_rpc_backends` therefore gives
+each reply queue a single backend.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Protocol
+from functools import cache
+from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
+from trimaran.adapters.kombu_apps import reply_queue_of
 from trimaran.client.background import LOOP
 from trimaran.client.errors import NotFound, TrimaranError
 
@@ -46,7 +53,8 @@ _CONSUMERS: WeakValueDictionary[tuple[int, str], ReplyConsumer] = WeakValueDicti
 The process id keeps a forked child from using its parent's entries. The child inherits this dictionary, but the
 parent's channels do not consume in the child.
 """
-_RESENDING: set[object] = set()
+_RESENDING: dict[tuple[str, str], object] = {}
+"""The result that waits for a retry, by reply queue and task id."""
 os.register_at_fork(after_in_child=_RESENDING.clear)
 
 
@@ -69,24 +77,60 @@ def is_watched(queue: str) -> bool:
     return consumer is not None and consumer.is_waiting_for(queue)
 
 
-def resend_later(send: Callable[[], Awaitable[object]]) -> None:
+def resend_later(queue: str, task_id: str, send: Callable[[], Awaitable[object]]) -> None:
     """Retry, in the background, the send of a result whose reply queue was missing.
 
     If the retries fail, the result is dropped.
     """
     if not LOOP.is_shut_down and len(_RESENDING) < RESENDS_MAX:
-        _RESENDING.add(send)
-        LOOP.start(_resend(send))
+        _RESENDING[queue, task_id] = send
+        LOOP.start(_resend((queue, task_id), send))
 
 
-async def _resend(send: Callable[[], Awaitable[object]]) -> None:
+def cancel_resend(queue: str, task_id: str) -> None:
+    """Give up the retry of a task's result, because a later state of that task is about to be sent."""
+    _RESENDING.pop((queue, task_id), None)
+
+
+async def _resend(key: tuple[str, str], send: Callable[[], Awaitable[object]]) -> None:
     try:
         for delay_s in RESEND_DELAYS_S:
             await asyncio.sleep(delay_s)
             with suppress(NotFound):
-                await send()
+                if _RESENDING.get(key) is send:
+                    await send()
                 return
     except TrimaranError:  # The task has already finished, so there is no caller to raise the error to.
         return
     finally:
-        _RESENDING.discard(send)
+        if _RESENDING.get(key) is send:
+            cancel_resend(*key)
+
+
+@cache
+def share_rpc_backends() -> None:
+    """Patch Celery, once per process, so that a reply queue has one backend, and that backend has one consumer.
+
+    A second consumer would take results that the caller waits for on the first.
+    """
+    from celery import Celery
+    from celery.backends.rpc import ResultConsumer, RPCBackend
+
+    usual_backend = Celery.backend.fget
+    usual_consume_from = ResultConsumer.consume_from
+
+    def backend(app: Any) -> Any:
+        own = usual_backend(app)
+        if isinstance(own, RPCBackend) and (queue := reply_queue_of(app)):
+            backends = vars(app).setdefault("_trimaran_backends", {})
+            own = app._backend = backends.setdefault((os.getpid(), queue), own)
+        return own
+
+    def consume_from(consumer: Any, task_id: str) -> None:
+        # All greenlets share one backend if the application was created before the process was monkey-patched.
+        locks = vars(consumer).setdefault("_trimaran_locks", {})
+        with locks.setdefault(os.getpid(), threading.RLock()):
+            usual_consume_from(consumer, task_id)
+
+    Celery.backend = property(backend)
+    ResultConsumer.consume_from = consume_from

@@ -16,7 +16,7 @@ from typing import Any
 
 from kombu.utils.json import loads
 
-from trimaran.adapters.kombu_envelopes import task_key
+from trimaran.adapters.kombu_envelopes import task_fields, task_key
 from trimaran.client.background import LOOP
 from trimaran.client.errors import AccessDenied, NotFound, TrimaranError, Unavailable
 from trimaran.client.queues import AsyncQueue
@@ -93,7 +93,7 @@ class Revocations:
                 try:
                     with suppress(NotFound):  # Another worker has already deleted the message.
                         await queue.cancel(found["message_id"])
-                        self._consumer.call_soon(self._report, queue.name, key, payload)
+                        self._consumer.call_soon(self._report, queue.name, payload)
                 except AccessDenied:
                     log.warning(
                         "the revoked task %s may still run, because this worker's access key needs the role manager "
@@ -103,25 +103,25 @@ class Revocations:
                         found["message_id"],
                     )
 
-    def _report(self, queue: str, task_id: str, payload: dict[str, Any]) -> None:
+    def _report(self, queue: str, payload: dict[str, Any]) -> None:
         """Hand a revoked task, whose message has just been deleted, to the Celery worker as if it had been delivered.
 
         The worker discards the task and does the usual bookkeeping for a revoked task: it stores the task's state,
         fails the task's chord, and sends the `task-revoked` event.
         """
         tasks = self._consumer.task_consumer
-        if tasks is not None and task_id in self._consumer.controller.state.revoked:
+        if tasks is not None and task_fields(payload)["id"] in self._consumer.controller.state.revoked:
             tasks.channel.deliver_cancelled(queue, payload)
 
 
-def _task_payload(message: dict[str, Any], task_id: str) -> dict[str, Any] | None:
-    """Return the kombu envelope in a message's body, or None if the message is not the Celery task `task_id`.
+def _task_payload(message: dict[str, Any], key: str) -> dict[str, Any] | None:
+    """Return the kombu envelope in a message's body, or None if the message is not the Celery task with this key.
 
     The caller found the message by its key, which for a Celery task is the task's id. This check is needed because a
     producer other than Celery may have sent a message with the same key.
     """
-    with suppress(ValueError, TypeError, KeyError):
+    with suppress(ValueError, TypeError, KeyError, AttributeError):
         payload: dict[str, Any] = loads(message["body"])
-        if task_key(payload["headers"]["id"]) == task_id:
+        if task_key(task_fields(payload)["id"]) == key:
             return payload
     return None

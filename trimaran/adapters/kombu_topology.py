@@ -5,7 +5,6 @@ import atexit
 import logging
 import os
 import re
-import sys
 import threading
 import time
 from collections.abc import Callable
@@ -13,19 +12,22 @@ from contextlib import suppress
 from typing import Any
 from uuid import uuid4
 
+from amqp.exceptions import PreconditionFailed, ResourceLocked
 from amqp.protocol import queue_declare_ok_t
 from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 
-from trimaran.adapters.amqp_arguments import queue_settings, warn_ignored, warn_once
+from trimaran.adapters.amqp_arguments import queue_settings, refuse_arguments
 from trimaran.adapters.intake import lease_of
-from trimaran.adapters.kombu_options import name_prefix
+from trimaran.adapters.kombu_apps import is_celery_event_queue, is_celery_reply_queue, is_celery_task_queue
+from trimaran.adapters.kombu_presence import AUTO_DELETE, EXCLUSIVE, LIFETIME_TAG, Presence
 from trimaran.adapters.kombu_replies import is_watched
+from trimaran.adapters.kombu_settings import apply_settings, note_applied
+from trimaran.adapters.kombu_virtual_hosts import VirtualHost
 from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.background import LOOP
 from trimaran.client.blocking import Client, Queue
-from trimaran.client.declarations import differences, set_command
-from trimaran.client.errors import AccessDenied, APIError, NotFound, TrimaranError, Unavailable
+from trimaran.client.errors import AccessDenied, APIError, Conflict, NotFound, TrimaranError, Unavailable
 from trimaran.client.names import sanitize_name
 from trimaran.client.options import encode_settings
 from trimaran.common.threads import call_in_thread
@@ -52,10 +54,29 @@ ABANDONED_AFTER_S = 3600
 This removes the queue of a consumer that was killed before it could delete the queue itself.
 """
 KEEP_ALIVE_INTERVAL_S = ABANDONED_AFTER_S / 4
+CELERY_LIFETIME_S = 14 * 24 * 3600
+"""How long Celery's queues for results, commands and events keep a message, and how long they last when unused.
+
+Celery's own settings for these queues, such as `result_expires`, take precedence.
+"""
+TAKEOVER_DELAY_S = 1.0
+"""How long the owner of an exclusive queue must be absent before another connection takes the queue over.
+
+An owner is absent for a moment after it has created the queue, and when it changes to another node.
+"""
+MAILBOX_SUFFIX = ".pidbox"
+"""Ends the names of the queues for remote control commands and for their replies."""
+EXCHANGE_TYPES = ("direct", "topic", "fanout")
+TYPE_LABEL = "tag:kombu-type"
+"""The label of a topic that holds the exchange's type, for a connection that binds a queue without declaring it."""
 BINDING_NAME = re.compile(r".*-[0-9a-f]{12}")
-"""The names of the subscriptions that `queue_bind` creates."""
-_DELETE_AT_EXIT: dict[tuple[int, str], Callable[..., Client]] = {}
-"""Queues that end with a process, by process id and name, each with a function that creates a client for it."""
+"""The names of the subscriptions that `queue_bind` creates. The cluster skips such a one if its queue is deleted."""
+_DELETE_AT_EXIT: dict[tuple[int, str], tuple[Callable[..., Client], Presence | None]] = {}
+"""Queues that end with a process, by process id and name.
+
+Each has a function that creates a client for it. A queue that other consumers may share also has this process's
+presence on it.
+"""
 log = logging.getLogger("trimaran")
 
 
@@ -74,16 +95,16 @@ class Topology(virtual.Channel):
         super().__init__(connection, **kwargs)
         self._client: Client = connection.cluster
         self._transport_options: dict[str, Any] = connection.client.transport_options
-        self._prefix = name_prefix(connection.client)
+        self._host: VirtualHost = connection.virtual_host
+        self._presence: Presence = connection.presence
+        self._mailboxes: dict[str, str] = connection.mailboxes
         self._temporary: set[str] = set()
-        """Queues that are deleted when their consumer is cancelled."""
+        """Queues that are deleted when their last consumer is cancelled."""
         self._restorable: dict[str, dict[str, Any]] = {}
         """The queues that a consumer recreates if it finds them missing. Each name maps to the declared settings.
 
         Two kinds of queue are recreated: queues that expire when they are unused, and Celery's task queues.
         """
-        self._bounded: set[str] = set()
-        """The cluster's names of the queues that were declared with a maximum length."""
         self._reply_queue: str | None = None
         """The queue in which Celery's `rpc://` backend collects results, if this channel has declared it."""
         self._renewed_s: dict[str, float] = {}
@@ -106,45 +127,134 @@ class Topology(virtual.Channel):
         arguments: dict[str, Any] | None = None,
         **_: Any,
     ) -> Any:
-        """Create the queue if it does not exist.
+        """Create the queue, or give the existing queue the settings that `arguments` declare.
 
-        An existing queue keeps its settings. A warning is logged if those settings differ from `arguments`.
+        Raises `ValueError` if an argument cannot take effect, and `ResourceLocked` if the queue is exclusive to another
+        connection.
         """
         queue = queue or f"amq.gen-{uuid4()}"
         if passive:
             return queue_declare_ok_t(queue, self._size(queue), 0)
         if is_watched(queue):
             return queue_declare_ok_t(queue, 0, 1)
-        settings = queue_settings(arguments or {})
-        try:
-            info = self._infos[queue] = self._queue(queue).info()
-        except NotFound:
-            self._create(queue, settings)
-            ready = 0
-        else:
-            ready = info["ready"]
-            _warn_of_differences(info, settings)
-            if expiry_ms := info["settings"].get(f"{EXPIRY}_ms"):
-                self._renew(queue, expiry_ms / 1000)
-        if ready and exclusive and queue not in self.connection.exclusive_queues:
-            ready -= self._purge(queue)  # Discard the messages of a previous owner that died.
-        if arguments and (arguments.get("x-max-length") or arguments.get("x-max-length-bytes")):
-            self._bounded.add(self._queue(queue).name)
-        if EXPIRY in settings or _is_celery_task_queue(queue):
+        is_temporary = exclusive or auto_delete
+        if is_temporary and queue.endswith(MAILBOX_SUFFIX) and queue not in self._mailboxes:
+            # A mailbox is reached only through its binding. With a queue for each connection, workers of the same name
+            # all get every command, and a new worker never gets the commands for its predecessor.
+            self._mailboxes[queue] = f"{queue}.{uuid4().hex}"
+        if auto_delete and is_celery_reply_queue(queue):
+            self._reply_queue = queue
+        is_internal = queue == self._reply_queue or queue.endswith(MAILBOX_SUFFIX) or is_celery_event_queue(queue)
+        declared = queue_settings(arguments or {}, self._host.cluster_name, is_temporary=is_temporary or is_internal)
+        self._host.check_dead_letter_queue(arguments or {})
+        settings = self._initial_settings(queue, declared, exclusive, auto_delete, is_internal=is_internal)
+        ready = self._set_up(queue, declared, settings, exclusive=exclusive)
+        if EXPIRY in declared or is_internal or is_celery_task_queue(queue):
             self._restorable[queue] = settings
-        if exclusive or auto_delete:
+        if is_temporary:
             self._temporary.add(queue)
         if exclusive:
             self.connection.exclusive_queues.add(queue)
-        if auto_delete and _is_celery_reply_queue(queue):
-            self._reply_queue = queue
+            self._show_presence(queue)
         if exclusive or queue == self._reply_queue:
             self._delete_at_exit(queue)
         return queue_declare_ok_t(queue, ready, 0)
 
-    def _create(self, queue: str, settings: dict[str, Any]) -> None:
-        self._queue(queue).create(**settings)
+    def _initial_settings(
+        self, queue: str, declared: dict[str, Any], exclusive: bool, auto_delete: bool, *, is_internal: bool
+    ) -> dict[str, Any]:
+        """Return the settings with which a queue is created: the declared ones, default lifetimes and tags."""
+        defaults: dict[str, Any] = {}
+        if is_internal:
+            defaults = {"retention": max(CELERY_LIFETIME_S, declared.get(EXPIRY, 0)), EXPIRY: CELERY_LIFETIME_S}
+        if exclusive:
+            defaults[EXPIRY] = ABANDONED_AFTER_S
+        tags = self._host.tags | declared.get("tags", {})
+        if (exclusive or auto_delete) and not self._is_private(queue):
+            tags[LIFETIME_TAG] = EXCLUSIVE if exclusive else AUTO_DELETE
+        unset = {name: value for name, value in defaults.items() if f"{name}_ms" not in declared}
+        return unset | declared | {"tags": tags}
+
+    def _set_up(self, queue: str, declared: dict[str, Any], settings: dict[str, Any], *, exclusive: bool) -> int:
+        """Create a queue with `settings`, or apply `declared` to it. Returns the number of its ready messages."""
+        info = self._read(queue)
+        is_private = self._is_private(queue)
+        if not is_private:
+            self._host.check_queue(queue, exists=info is not None)
+        # A process may declare any number of temporary queues, so only the declarations of others are remembered.
+        is_lasting = not is_private and LIFETIME_TAG not in settings["tags"]
+        if info is None and self._create(queue, settings):
+            if declared and is_lasting and (info := self._read(queue)):
+                note_applied(self._client, info, declared)
+            return 0
+        info = info or self._queue(queue).info()
+        if exclusive and self._is_shared(queue):
+            info = self._take_over(queue, info)
+        elif self._is_foreign(queue, info):
+            raise ResourceLocked(f"the queue {info['queue']} is exclusive. Use another name, or delete it.")
+        info = self._infos[queue] = apply_settings(self._client, info, declared)
+        if is_lasting:
+            note_applied(self._client, info, declared)
+        if expiry_ms := info["settings"].get(f"{EXPIRY}_ms"):
+            self._renew(queue, expiry_ms / 1000)
+        return int(info["ready"])
+
+    def _create(self, queue: str, settings: dict[str, Any]) -> bool:
+        """Create a queue. Returns False if another connection has just done so."""
+        path = self._queue(queue).core.path
+        try:
+            params = encode_settings(settings)
+            LOOP.run(self._client.core.nodes.request("PUT", path, params, only_new=True, by_program=True))
+        except Conflict as rejection:
+            if rejection.error_type != "queue-exists":
+                raise
+            return False
         self._renewed_s[queue] = time.monotonic()
+        return True
+
+    def _is_private(self, queue: str) -> bool:
+        """Whether no other connection can know a queue's name, so that the queue has no other consumer or owner."""
+        return queue == self._reply_queue or queue in self._mailboxes
+
+    def _show_presence(self, queue: str) -> None:
+        if not self._is_private(queue):
+            LOOP.run(self._presence.begin(self._queue(queue).core))
+
+    def _is_foreign(self, queue: str, info: dict[str, Any]) -> bool:
+        return info["settings"]["tags"].get(LIFETIME_TAG) == EXCLUSIVE and self._is_shared(queue)
+
+    def _refuse_if_owned(self, queue: str, info: dict[str, Any]) -> None:
+        """Raise `ResourceLocked` if the queue is exclusive to another connection, and that connection is alive."""
+        if self._is_foreign(queue, info):
+            self._refuse_if_in_use(info["queue"])
+
+    def _refuse_if_in_use(self, name: str) -> bool:
+        """Raise `ResourceLocked` if another connection is present. Returns whether it is certain that none is."""
+        others, is_complete = LOOP.run(self._presence.others(self._client.core, name))
+        if others:
+            raise ResourceLocked(f"the queue {name} is locked by {others[0]}. Use another name, or end that process.")
+        return is_complete
+
+    def _take_over(self, queue: str, info: dict[str, Any]) -> dict[str, Any]:
+        """Become the owner of an exclusive queue whose owner has died, and return its description afterwards."""
+        name = info["queue"]
+        tags = info["settings"]["tags"]
+        if tags.get(LIFETIME_TAG) != EXCLUSIVE and (LIFETIME_TAG in tags or not info["settings"][f"{EXPIRY}_ms"]):
+            # A queue that expires and has no tag may be the exclusive queue of a program of release 0.6.
+            raise ResourceLocked(f"the queue {name} exists, and is not exclusive. Use another name, or delete it.")
+        self._refuse_if_in_use(name)
+        self._show_presence(queue)  # A connection that tries the same at this moment must see this one.
+        try:
+            time.sleep(TAKEOVER_DELAY_S)
+            is_certain = self._refuse_if_in_use(name)
+        except BaseException:
+            LOOP.run(self._presence.end(name))
+            raise
+        if LIFETIME_TAG not in tags:
+            self._queue(queue).create(tags=tags | {LIFETIME_TAG: EXCLUSIVE})
+        elif is_certain:
+            self._queue(queue).purge()  # The messages of an exclusive queue end with its owner.
+        return self._queue(queue).info()
 
     def _renew(self, queue: str, expiry_s: float) -> None:
         """Restart a queue's expiry timer because the queue was declared again. RabbitMQ does the same.
@@ -204,22 +314,45 @@ class Topology(virtual.Channel):
 
     def _delete_at_exit(self, queue: str) -> None:
         """Delete a queue when this process ends. An AMQP broker would notice that the connection has closed."""
-        _DELETE_AT_EXIT[os.getpid(), self._queue(queue).name] = self.connection.create_client
+        presence = self._presence if self._is_shared(queue) else None
+        _DELETE_AT_EXIT[os.getpid(), self._queue(queue).name] = self.connection.create_client, presence
+
+    def _is_shared(self, queue: str) -> bool:
+        return not self._is_private(queue) and queue not in self.connection.exclusive_queues
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
-        """Delete the queue, and the bindings that this connection declared for it."""
-        if not (if_empty and self._size(queue)):
-            LOOP.run(self._delete(queue))
+        """Delete the queue, and the bindings that this connection declared for it.
+
+        Raises `PreconditionFailed` if the condition `if_unused` or `if_empty` is not met.
+        """
+        name = self._queue(queue).name
+        if not self._is_private(queue):
+            with suppress(NotFound):
+                info = self._queue(queue).info()
+                self._refuse_if_owned(queue, info)
+                if if_empty and any(info[state] for state in ("ready", "leased", "delayed", "dead")):
+                    raise PreconditionFailed(f"the queue {name} is not empty")
+                if if_unused and self._client.request("GET", f"/v1/live-consumers?queue={name}")["consumers"]:
+                    raise PreconditionFailed(f"the queue {name} has had a consumer in the last 30 seconds")
+        LOOP.run(self._delete(queue))
 
     def discard(self, queue: str) -> None:
-        """Internal: delete a temporary queue.
+        """Internal: delete a temporary queue, unless another connection consumes it.
 
         If the cluster does not respond within `DISCARD_TIMEOUT_S`, give up. The queue is then left to expire.
         """
-        with suppress(TimeoutError, Unavailable):
-            LOOP.run(asyncio.wait_for(self._delete(queue), DISCARD_TIMEOUT_S))
+        with suppress(TimeoutError, Unavailable, NotFound):
+            LOOP.run(asyncio.wait_for(self._delete_if_last(queue), DISCARD_TIMEOUT_S))
+
+    async def _delete_if_last(self, queue: str) -> None:
+        name = self._queue(queue).name
+        await self._presence.end(name)
+        if not self._is_shared(queue) or await self._presence.is_last(self._client.core, name):
+            await self._delete(queue)
+        _DELETE_AT_EXIT.pop((os.getpid(), name), None)
 
     async def _delete(self, queue: str) -> None:
+        await self._presence.end(self._queue(queue).name)
         for exchange, routing_key, _ in list(self.state.queue_bindings(queue)):
             await self._unbind(queue, exchange, routing_key)
         with suppress(NotFound):
@@ -227,16 +360,18 @@ class Topology(virtual.Channel):
         _DELETE_AT_EXIT.pop((os.getpid(), self._queue(queue).name), None)
         self.connection.exclusive_queues.discard(queue)
         self._temporary.discard(queue)
-        self._bounded.discard(self._queue(queue).name)
         for known in (self._restorable, self._renewed_s, self._infos):
             known.pop(queue, None)
 
     def _info(self, queue: str) -> dict[str, Any] | None:
         """Return the queue's description, from the cache if possible. Returns None if the queue does not exist."""
-        if queue not in self._infos:
-            with suppress(NotFound):
-                self._infos[queue] = self._queue(queue).info()
-        return self._infos.get(queue)
+        return self._infos.get(queue) or self._read(queue)
+
+    def _read(self, queue: str) -> dict[str, Any] | None:
+        with suppress(NotFound):
+            info = self._infos[queue] = self._queue(queue).info()
+            return info
+        return None
 
     def _lease(self, queue: str) -> float | None:
         """Return the queue's lease setting in seconds."""
@@ -246,10 +381,12 @@ class Topology(virtual.Channel):
         return int(self._queue(queue).info()["ready"])
 
     def _purge(self, queue: str) -> int:
+        if info := self._info(queue):
+            self._refuse_if_owned(queue, info)
         return self._queue(queue).purge()
 
     def _queue(self, name: str) -> Queue[str]:
-        return self._client.queue(sanitize_name(self._prefix + name), str)
+        return self._client.queue(self._host.cluster_name(self._mailboxes.get(name, name)), str)
 
     # Exchanges
 
@@ -260,19 +397,35 @@ class Topology(virtual.Channel):
         passive: bool = False,
         **options: Any,
     ) -> None:
-        """Create the exchange's topic if it does not exist."""
-        exchange = exchange or f"amq.{type}"
-        warn_ignored("exchange", options.get("arguments"))
-        if type not in ("direct", "topic", "fanout"):
-            warn_once(f"Trimaran has no {type} exchanges: {exchange} routes like a topic exchange.")
+        """Create the exchange's topic if it does not exist. Raises `ValueError` for an unsupported type or argument."""
+        kind = type or "direct"
+        exchange = exchange or f"amq.{kind}"
+        path = self._topic(exchange)
+        refuse_arguments("exchange", options.get("arguments"))
+        if kind not in EXCHANGE_TYPES:
+            raise ValueError(
+                f"Trimaran has no exchanges of the type {kind}, which {exchange} has. "
+                f"Use one of {', '.join(EXCHANGE_TYPES)}, and put what selects a queue into the routing key."
+            )
         if passive:
-            self._client.request("GET", self._topic(exchange))
-        else:
-            self._put(self._topic(exchange), {})
-        self.state.exchanges[exchange] = {"type": type, "table": []}
+            self._client.request("GET", path)
+            return
+        self._host.check_exchange(exchange, lambda: self._topic_info(exchange) is not None)
+        if self._put(path, {})["changed"]:
+            self._put(
+                path, {"labels": {TYPE_LABEL: kind} | {f"tag:{tag}": text for tag, text in self._host.tags.items()}}
+            )
+        self.state.exchanges[exchange] = {"type": kind, "table": []}
 
-    def exchange_delete(self, exchange: str, **_: Any) -> None:
-        """Delete the exchange's topic. Bound queues remain."""
+    def _topic_info(self, exchange: str) -> dict[str, Any] | None:
+        with suppress(NotFound):
+            return dict(self._client.request("GET", self._topic(exchange)))
+        return None
+
+    def exchange_delete(self, exchange: str, if_unused: bool = False, **_: Any) -> None:
+        """Delete the exchange's topic. Bound queues remain. With `if_unused`, they cause `PreconditionFailed`."""
+        if if_unused and self.count_bound_queues(exchange):
+            raise PreconditionFailed(f"the exchange {exchange} has bindings")
         with suppress(NotFound):
             self._client.request("DELETE", self._topic(exchange))
         self.state.exchanges.pop(exchange, None)
@@ -282,8 +435,11 @@ class Topology(virtual.Channel):
     ) -> None:
         """Subscribe the queue to a routing key, or to all messages if the exchange is a fanout."""
         exchange = exchange or "amq.direct"
-        warn_ignored("binding", arguments)
-        kind = self.state.exchanges.get(exchange, {}).get("type")
+        refuse_arguments("binding", arguments)
+        if exchange in self.state.exchanges:
+            kind = self.state.exchanges[exchange]["type"]
+        else:
+            kind = (self._topic_info(exchange) or {}).get("labels", {}).get(TYPE_LABEL)
         params: dict[str, Any] = {"queue": self._queue(queue).name, "pattern": routing_key or NO_KEY}
         if kind == "fanout":
             params["pattern"] = "#"
@@ -332,66 +488,30 @@ class Topology(virtual.Channel):
             await self._client.core.request("DELETE", self._subscription(queue, exchange, routing_key))
         self.state.binding_delete(queue, exchange, routing_key)
 
-    def _put(self, path: str, params: dict[str, Any]) -> None:
-        LOOP.run(self._client.core.nodes.request("PUT", path, params, by_program=True))
+    def _put(self, path: str, params: dict[str, Any]) -> Any:
+        return LOOP.run(self._client.core.nodes.request("PUT", path, params, by_program=True)).document
 
     def _topic(self, exchange: str) -> str:
-        return f"/v1/topics/{sanitize_name(self._prefix + exchange)}"
+        return f"/v1/topics/{self._host.cluster_name(exchange)}"
 
     def _subscription(self, queue: str, exchange: str, routing_key: str) -> str:
-        return f"{self._topic(exchange)}/subscriptions/{sanitize_name(f'{queue} {routing_key}')}"
+        name = sanitize_name(f"{self._mailboxes.get(queue, queue)} {routing_key}")
+        return f"{self._topic(exchange)}/subscriptions/{name}"
 
 
-def _warn_of_differences(info: dict[str, Any], settings: dict[str, Any]) -> None:
-    """Warn if the stored settings of an existing queue differ from the declared settings.
-
-    A declared setting is not compared if the node is too old to know that setting.
-    """
-    stored = info["settings"]
-    declared = {name: value for name, value in encode_settings(settings).items() if name in stored}
-    if missing := differences(stored, declared):
-        warn_once(
-            f"queue {info['queue']} keeps its stored settings, which differ from its queue_arguments. "
-            f"To apply the declared ones, run: {set_command(info['queue'], missing)}"
-        )
-
-
-def _celery_apps() -> list[Any]:
-    """Return all Celery applications of this process.
-
-    This uses a private function of Celery, because the public API returns only the current application.
-    """
-    if "celery.app" not in sys.modules:
-        return []
-    if list_apps := getattr(sys.modules.get("celery._state"), "_get_active_apps", None):
-        return list(list_apps())
-    warn_once("With this Celery, only the current application's queues are restored and cleaned up. Upgrade Trimaran.")
-    return [sys.modules["celery"].current_app]
-
-
-def is_celery_event_exchange(exchange: str) -> bool:
-    """Return whether a Celery application of this process sends its events and heartbeats to the exchange."""
-    return any(app.configured and app.conf.event_exchange == exchange for app in _celery_apps())
-
-
-def _is_celery_task_queue(queue: str) -> bool:
-    """Return whether this is a task queue of a Celery application in this process."""
-    return any(queue in app.amqp.queues for app in _celery_apps() if "amqp" in vars(app))
-
-
-def _is_celery_reply_queue(queue: str) -> bool:
-    """Return whether this is the private queue in which Celery's `rpc://` backend collects this thread's results."""
-    return any(app.thread_oid == queue for app in _celery_apps())
+async def _delete_unless_shared(client: Client, name: str, presence: Presence | None) -> None:
+    if presence is None or await presence.is_last(client.core, name):
+        await client.queue(name).core.delete()
 
 
 @atexit.register
 def _delete_own_queues() -> None:
     Topology._exiting.set()
-    for (process, name), create_client in list(_DELETE_AT_EXIT.items()):
+    for (process, name), (create_client, presence) in list(_DELETE_AT_EXIT.items()):
         if process == os.getpid():
             try:
                 with create_client(retry_timeout=0) as client, suppress(NotFound):
-                    LOOP.run(asyncio.wait_for(client.queue(name).core.delete(), DISCARD_TIMEOUT_S))
+                    LOOP.run(asyncio.wait_for(_delete_unless_shared(client, name, presence), DISCARD_TIMEOUT_S))
             except (TrimaranError, TimeoutError):
                 # Skip the remaining queues, so that the exit is not delayed. They are left to expire.
                 return
