@@ -80,10 +80,14 @@ async def test_cloud_event_gives_the_same_message_in_every_mode(node: Gateway) -
     await send_event(node, b'{"item": "sloop"}', ce_subject="caf%C3%A9 %25", ce_size="3", ce_urgent="true")
     more = {"subject": "café %", "size": 3, "urgent": True, "dataschema": None}
     event = json.dumps({**EVENT, **more, "datacontenttype": "application/json"})[:-1] + ', "data": {"item": "sloop"}}'
-    await ask(node, "POST", SEND, event.encode(), form=STRUCTURED)
-    await ask(node, "POST", SEND, f"[{event}, {event}]".encode(), form=f"{BATCH}; charset=utf-8")
+    repeat = await ask(node, "POST", SEND, event.encode(), form=STRUCTURED)
+    assert repeat["messages"] == [{"message_id": 1, "duplicate": True}]
     got = await received(node)
-    assert len(got) == 4
+    for text, form in ((event, STRUCTURED), (f"[{event}, {event}]", f"{BATCH}; charset=utf-8")):
+        await ask(node, "POST", SEND.replace("messages", "purge"), {})  # which forgets the dedup id
+        await ask(node, "POST", SEND, text.encode(), form=form)
+        got += await received(node)
+    assert len(got) == 3
     context = {**CONTEXT, "ce-subject": "café %", "ce-size": "3", "ce-urgent": "true"}
     for message in got:
         assert message["body"] == '{"item": "sloop"}'

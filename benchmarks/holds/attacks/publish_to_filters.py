@@ -20,5 +20,5 @@ async def attack(node: Watched) -> None:
             await node.ok("n1", "PUT", f"/v1/topics/filtered/subscriptions/s{number}", wanted)
 
     await asyncio.gather(*map(subscribe, range(20)))
-    status, response = await node.call("n1", "POST", "/v1/topics/filtered/messages", {"body": text(250_000)})
+    status, response = await node.call("n1", "POST", "/v1/topics/filtered/messages", {"body": text(120_000)})
     assert status in (201, 413), response

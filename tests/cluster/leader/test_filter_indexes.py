@@ -10,10 +10,9 @@ from tests.cluster.leader.test_long_polling import WAIT_MS, written
 from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.cluster.leader.dispatcher import Dispatcher, GatewayRequest
 from trimaran.storage import limits
-from trimaran.storage.block import StoredMessage, encode_block
+from trimaran.storage.block import encode_block
 from trimaran.storage.filters import indexer
 from trimaran.storage.filters.filter import Filter, MatchResult
-from trimaran.storage.filters.subscriptions import MessageView
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import decode_entry
 from trimaran.storage.operations.queues import GetQueue, PurgeQueue, PutQueue, QueueInfo
@@ -115,14 +114,14 @@ def test_failover_during_indexing_loses_and_repeats_nothing(
 ) -> None:
     monkeypatch.setattr(indexer, "INDEXING_MESSAGES_MAX", 1)
     looked = 0
-    judged = indexer._evaluate
+    judged = Filter.evaluate
 
-    def counted(filter_: Filter, part: StoredMessage, view: MessageView) -> MatchResult:
+    def counted(filter_: Filter, fields) -> MatchResult:
         nonlocal looked
         looked += 1
-        return judged(filter_, part, view)
+        return judged(filter_, fields)
 
-    monkeypatch.setattr(indexer, "_evaluate", counted)
+    monkeypatch.setattr(Filter, "evaluate", counted)
     cluster = ready()
     for _ in range(400):
         send(cluster, BLUE, RED, BLUE)

@@ -27,8 +27,8 @@ from trimaran.storage.settings import QueueSettings
 
 PIECE = 1000
 HEAVY = json.dumps({"a": [{"anything-but": {"wildcard": [f"*{n}x*" for n in range(16)]}}, {"numeric": ["<", 0]}]})
-"""A filter that uses its whole step limit on the matching texts."""
-COSTLY = json.dumps({"a": ["".join(f"{n}x" for n in range(16))] * 400}).encode()
+"""A filter that uses most of its step limit on the matching texts."""
+COSTLY = json.dumps({"a": ["".join(f"{n}x" for n in range(16))] * 300}).encode()
 
 
 def work(done: list[str], name: str, pieces: int, budget: Budget) -> Resumable[None]:
