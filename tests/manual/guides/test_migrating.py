@@ -1,6 +1,7 @@
 """The bridges of docs/use/migrating.md, from a real RabbitMQ and from a second cluster's SQS API."""
 
 import json
+import random
 import shlex
 import signal
 from datetime import UTC, datetime, timedelta
@@ -12,6 +13,7 @@ import pika
 import pytest
 from pika import BasicProperties
 
+from tests.clients.test_values import Case, as_aws, encoded, exact, fits_aws, random_case
 from tests.manual.guides.runner import blocks, create_queue
 from tests.waiting import eventually_blocking
 from trimaran.cli.main import run
@@ -147,6 +149,20 @@ def test_rabbitmq_bridge_converts_awkward_messages(source, programs, orders):
     assert datetime.fromisoformat(document.raw["expires"]) - document.sent_at == timedelta(seconds=900)
     assert document.body == {"n": 1.1}
     assert document.attributes.items() >= {"correlation-id": "7", "timestamp": 5, "expiration": "900000"}.items()
+
+
+def random_cases(seed):
+    rng = random.Random(seed)
+    return [random_case(rng) for _ in range(60)]
+
+
+def test_rabbitmq_bridge_keeps_random_bodies(source, programs, orders):
+    source.declare("classic")
+    values = [case.value for case in random_cases("rabbitmq")]
+    for body, attributes in (encoded(Case(value, {})) for value in values):
+        source.publish(body, content_type=attributes.get("content-type"))
+    source.drain(programs, orders)
+    assert exact([message.body for message in orders.receive_batch(len(values))]) == exact(values)
 
 
 def test_rabbitmq_bridge_sets_refused_messages_aside_and_can_move_them_later(source, programs, orders):
@@ -292,6 +308,18 @@ def test_sqs_bridge_keeps_traces_and_the_values_of_numbers_in_a_queue_that_other
     assert [moved[name] for name in attributes] == [("Number", text) for text in sent]
     assert [message["Attributes"]["AWSTraceHeader"] for message in traced] == traces
     assert moved["AWSTraceHeader"] == ("String", root)
+
+
+def test_sqs_bridge_keeps_random_values(old, sqs, programs, orders):
+    url = sqs.create_queue(QueueName="old")["QueueUrl"]
+    cases = [encoded(case) for case in random_cases("sqs") if fits_aws(case)]
+    for body, attributes in cases:
+        sqs.send_message(QueueUrl=url, MessageBody=body, MessageAttributes=as_aws(attributes))
+    programs.start("sqs_bridge.py", url, "orders")
+    programs.wait_until(lambda: not bodies(old.queue("old")))
+    for case, moved in zip(cases, orders.peek(), strict=True):
+        del moved["attributes"]["SentTimestamp"]
+        assert exact([moved["body"], moved["attributes"]]) == exact(list(case))
 
 
 def test_moved_dead_letters_are_redriven_only_with_a_destination(old, sqs, client, programs, orders):

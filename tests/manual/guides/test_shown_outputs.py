@@ -68,7 +68,7 @@ def test_migration_guide_keeps_the_attributes_of_an_sqs_queue_and_shows_its_prog
     orders = client.queue("orders")
     before = orders.info()["settings"]
     assert not run(shlex.split(blocks("migrating.md", "sh")[0].splitlines()[0])[1:])
-    assert orders.info()["settings"] == before | {"dedup_window_ms": 3_600_000}
+    assert orders.info()["settings"] == before
 
     orders.send_batch(["a", "b", "c"])
     ((block, shown),) = (each for each in samples("migrating.md", "sh") if each[1])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import cached_property, partial
-from typing import Any
+from typing import Any, TypeGuard
 
 import msgspec
 from msgspec import inspect as types
@@ -125,7 +125,7 @@ class ValueCodec:
         return declared_type(self._hint)
 
 
-def has_details(shape: Shape | None) -> bool:
+def has_details(shape: Shape | None) -> TypeGuard[list[Any]]:
     """Whether a shape has details, which a worker of release 0.6 cannot read."""
     return isinstance(shape, list) and shape[:1] == [_DETAILS]
 
