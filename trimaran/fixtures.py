@@ -16,13 +16,14 @@ if TYPE_CHECKING:
     from trimaran.tasks import App
     from trimaran.testing import TestClient
 
-_IMPORTED_CLIENTS = pytest.StashKey[list[Any]]()
+_IMPORTED_CLIENTS: list[Any] = []
+"""Weak references to the `Nodes` of each client that was created at import time."""
 
 
-def pytest_collection_finish(session: pytest.Session) -> None:
+def pytest_collection_finish() -> None:
     """Remember the clients that the tested modules have created while they were imported."""
     nodes = sys.modules.get("trimaran.client.nodes")
-    session.stash[_IMPORTED_CLIENTS] = [] if nodes is None else nodes.INSTANCES.keyrefs()
+    _IMPORTED_CLIENTS[:] = [] if nodes is None else nodes.INSTANCES.keyrefs()
 
 
 @pytest.fixture
@@ -56,7 +57,6 @@ def trimaran_client(
     trimaran_grants: Sequence[str] | None,
     trimaran_definitions: str | PathLike[str] | None,
     monkeypatch: pytest.MonkeyPatch,
-    request: pytest.FixtureRequest,
 ) -> Iterator[TestClient]:
     """Provide a client for an empty in-process cluster.
 
@@ -74,7 +74,7 @@ def trimaran_client(
         monkeypatch.setenv("TRIMARAN_URL", client.url)
         if client.application_key is not None:
             monkeypatch.setenv("TRIMARAN_KEY", client.application_key)
-        for reference in request.session.stash.get(_IMPORTED_CLIENTS, []):
+        for reference in _IMPORTED_CLIENTS:
             if (nodes := reference()) is not None:
                 client._harness.redirection.add(nodes)
         yield client

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.waiting import eventually
-from trimaran import AccessDenied, Conflict, TooLarge, Unavailable
+from trimaran import AccessDenied, Conflict, NotFound, TooLarge, Unavailable
 from trimaran.client.nodes import Nodes
 from trimaran.tasks import PREVIOUS, App, DeadLetter, TaskFailed, current_task
 from trimaran.tasks.signature import read_body
@@ -439,3 +439,13 @@ async def test_workflow_with_an_id_of_its_sender_has_a_handle():
             await client.request("POST", f"{images.path}/complete", {"receipt": message.receipt, "result": "resized"})
             with pytest.raises(TaskFailed, match="not a task's"):
                 await job.result(0)
+
+
+async def test_step_result_is_not_readable_as_that_of_another_task(has_record):
+    app, t = shop()
+    async with InMemoryCluster(app) as client:
+        await (await app.chain(t.text.bind(2), t.same).aenqueue()).result(20)
+        (step,) = await client.enqueued(t.text)
+        assert await t.text.ajob(step.id).result(0) == "xx"
+        with pytest.raises(NotFound):
+            await t.same.ajob(step.id).result(0)

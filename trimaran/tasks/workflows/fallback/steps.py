@@ -9,6 +9,7 @@ from uuid import uuid4
 
 from trimaran.client.errors import APIError, RetryLater
 from trimaran.client.messages import AsyncMessage
+from trimaran.tasks.ownership import RESULT_BYTES_MAX, marked
 from trimaran.tasks.sending import Outgoing, transact
 from trimaran.tasks.signature import Arguments, CallBody, limit_note, read_body
 from trimaran.tasks.status import observe
@@ -41,7 +42,8 @@ def completion(
     app: WorkflowApp, message: AsyncMessage[str], task: Task[Any, Any, Any], run: Run, result: str
 ) -> Completion:
     """Return the transaction that acks a step, and sends the message that follows it."""
-    return _transaction(app, message, *_transition(run.context, run.use, Result(task.name, result), limit_note(result)))
+    note = marked(limit_note(result, RESULT_BYTES_MAX), task.name)
+    return _transaction(app, message, *_transition(run.context, run.use, Result(task.name, result), note))
 
 
 def _transaction(app: WorkflowApp, message: AsyncMessage[str], note: str, sends: list[Outgoing]) -> Completion:
