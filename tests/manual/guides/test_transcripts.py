@@ -36,7 +36,8 @@ def test_guide_commands_print_the_shown_output(page, client, tmp_path):
 
 def test_guide_to_inspecting_prints_the_shown_output(client, tmp_path):
     crm = client.queue("crm").create()
-    crm.send(json.dumps({"task": "sync_crm", "arguments": {"customer": 4200, "fields": ["email"]}}))
+    call = {"task": "sync_crm", "arguments": {"customer": 4200, "fields": ["email"]}}
+    client.request("POST", "/v1/queues/crm/messages", {"body": json.dumps(call)})
     crm.receive_batch()[0].nack("ConnectionError('the CRM refused the update')", delay=600)
     crm.send(json.dumps({"task": "send_reminder", "arguments": {"customer": 4200}}), delay=3600)
     check("inspecting.md", client, tmp_path)
