@@ -27,7 +27,7 @@ from trimaran.storage.properties import AttributeType
 Fields = Mapping[str, Any]
 """The field names and values of one message."""
 TOO_COMPLEX: Fields = MappingProxyType({})
-"""Stands for the fields of a body that is too costly to parse. No filter can tell whether it matches."""
+"""Stands for the fields of a body, or of attributes, whose JSON is too costly to parse. No filter can evaluate them."""
 
 BRACKETS_MAX = 256 * 1024
 """Maximum brackets of objects and arrays in a body. Parsing more would stall the leader."""
@@ -75,17 +75,19 @@ def attribute_fields(properties: bytes | memoryview) -> Fields:
         if type(text) is not str:
             continue
         if kind.type == "String.Array":
-            fields[name] = _elements(text)
+            parsed_array: object = _json(text.encode("utf-8", "replace"))
+            if parsed_array is TOO_COMPLEX:
+                return TOO_COMPLEX
+            fields[name] = _elements(parsed_array)
         elif kind.type.startswith("Number") and (parsed := number(text)) is not None:
             fields[name] = parsed
     return fields
 
 
-def _elements(text: str) -> list[Any]:
-    found = _json(text.encode("utf-8", "replace"))
+def _elements(found: object) -> list[Any]:
     if type(found) is list:
         return found
-    return [] if found is None or isinstance(found, Mapping) else [found]
+    return [] if found is None or type(found) is dict else [found]
 
 
 def body_fields(body: bytes | memoryview) -> Fields | None:

@@ -109,7 +109,7 @@ class Filter:
         if fields is None:
             return Mismatch("", "a body that is one JSON object", "something else"), 1
         if fields is TOO_COMPLEX:
-            return Mismatch("", "a body within the limits on brackets, depth and digits", "more"), 1
+            return Mismatch("", "JSON within the limits on brackets, depth and digits", "more"), 1
         matched, steps, timed_out = self.evaluate(fields)
         if timed_out:
             wanted = f"at most {FILTER_STEPS_MAX} steps to search its arrays and long strings"

@@ -50,7 +50,6 @@ def sqs_fields(**attributes: tuple[str, str | bytes]) -> Fields:
         ("String.Array", '"a"', ["a"]),
         ("String.Array", "null", []),
         ("String.Array", '{"a": 1}', []),
-        ("String.Array", "[" * 30_000 + "]" * 30_000, []),
     ],
 )
 def test_sqs_attribute_types(data_type: str, text: str, value: Any) -> None:

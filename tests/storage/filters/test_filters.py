@@ -17,6 +17,7 @@ from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.fields import BRACKETS_MAX, attribute_fields, body_fields
 from trimaran.storage.filters.filter import Filter, FilterScope
 from trimaran.storage.filters.value_tests import _LOWERCASE_OF, fold
+from trimaran.storage.properties import AttributeType
 
 PAGE = (Path(__file__).parents[3] / "docs" / "use" / "filters.md").read_text()
 FURTHER_EXAMPLES = Path(__file__).with_name("examples.md").read_text()
@@ -538,3 +539,9 @@ def test_numeric_attributes_keep_their_written_value() -> None:
     assert wants('{"a": [18446744073709551615]}', {"a": 2**64 - 1})
     assert compile_filter('{"a": [0.3]}').matches({"a": Decimal("0.30")})
     assert not compile_filter('{"a": [{"numeric": ["<", 1]}]}').matches({"a": float("nan")})
+
+
+def test_attribute_filter_says_that_it_cannot_evaluate_a_deep_string_array() -> None:
+    properties = {"a": {"tags": "[" * 30_000 + "]" * 30_000}, "t": {"tags": AttributeType("String.Array")}}
+    fields = attribute_fields(msgspec.msgpack.encode(properties))
+    assert compile_filter('{"tags": ["red"]}', "attributes").evaluate(fields).timed_out

@@ -303,7 +303,8 @@ class Naive:
 
     def put_queue(self, operation: PutQueue) -> Outcome:
         queue, settings = self.queues.get(operation.queue), operation.settings
-        if self.level < 13 and not settings.retention_ms:
+        has_default_window = settings.dedup_by != "id" and not settings.dedup_window_ms
+        if self.level < 13 and (has_default_window or not settings.retention_ms):
             return Refused(refusals.MALFORMED)
         stay = settings.dead_letter_queue is not None and settings.dead_letter_queue not in self.queues
         if operation.only_new and queue is not None:
