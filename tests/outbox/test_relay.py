@@ -87,7 +87,10 @@ async def test_outbox_parks_malformed_rows_with_their_causes(shop, client):
     for error, (_, cause) in zip(shop.errors(), cases, strict=True):
         assert cause in error
     (message,) = await stored(client)
-    assert (message["body"], message["attributes"]) == ("0.10000000000000000001", {"outbox-id": "last"})
+    assert (message["body"], message["attributes"]) == (
+        "0.10000000000000000001",
+        {"outbox-id": "last", "content-type": "application/json"},
+    )
 
 
 @pytest.mark.extended

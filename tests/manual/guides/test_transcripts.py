@@ -5,6 +5,7 @@ import json
 import pytest
 
 from tests.manual.guides.transcripts import Terminal, is_shown, steps
+from trimaran.client.codec import Unlabelled
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.needs("curl")]
 
@@ -39,7 +40,7 @@ def test_guide_to_inspecting_prints_the_shown_output(client, tmp_path):
     call = {"task": "sync_crm", "arguments": {"customer": 4200, "fields": ["email"]}}
     client.request("POST", "/v1/queues/crm/messages", {"body": json.dumps(call)})
     crm.receive_batch()[0].nack("ConnectionError('the CRM refused the update')", delay=600)
-    crm.send(json.dumps({"task": "send_reminder", "arguments": {"customer": 4200}}), delay=3600)
+    crm.send(Unlabelled(json.dumps({"task": "send_reminder", "arguments": {"customer": 4200}})), delay=3600)
     check("inspecting.md", client, tmp_path)
 
 
