@@ -45,6 +45,12 @@ CHUNK_MESSAGES_MAX = 256
 DEDUP_DEFAULT_MS = 5 * 60 * 1000
 """The deduplication window of a queue that sets none, as in SQS. `dedup_max` evicts no id that is younger."""
 
+DEDUP_IDS_MAX = 10_000_000
+"""The most dedup ids that a queue keeps for longer than the default window."""
+
+DEDUP_MAX_DEFAULT = 100_000
+"""The stored default of `dedup_max`. From level 13 on, it stands for `DEDUP_IDS_MAX`."""
+
 DEDUP_FORGET_MAX = 2
 """Maximum deduplication records evicted for each new one. After `dedup_max` is lowered, the excess shrinks
 gradually.

@@ -24,7 +24,15 @@ from trimaran.storage.levels import (
     UNUSED_QUEUES_LEVEL,
     WORK_WARNINGS_LEVEL,
 )
-from trimaran.storage.limits import LABELS_BYTES_MAX, SOURCES_MAX, SQS_MEMBERS_MAX, TAGS_MAX, WAIT_MS_MAX
+from trimaran.storage.limits import (
+    DEDUP_IDS_MAX,
+    DEDUP_MAX_DEFAULT,
+    LABELS_BYTES_MAX,
+    SOURCES_MAX,
+    SQS_MEMBERS_MAX,
+    TAGS_MAX,
+    WAIT_MS_MAX,
+)
 from trimaran.storage.setting_declarations import Field, Part, Section, Setting, read_parts, read_settings
 
 SECOND_MS = 1000
@@ -190,9 +198,12 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     ] = 0
     dedup_max: Annotated[
         int,
-        Setting("Maximum ids", Section.DEDUPLICATION, LEVEL_MIN, (1, 10_000_000)),
-        Meta(description="The number of dedup ids beyond which those older than five minutes are forgotten early."),
-    ] = 100_000
+        Setting("Maximum ids", Section.DEDUPLICATION, LEVEL_MIN, (1, DEDUP_IDS_MAX)),
+        Meta(
+            description="Set this only to save disk space. Beyond this number of dedup ids, those older than five "
+            "minutes are forgotten early. The default value stands for the highest limit, 10,000,000."
+        ),
+    ] = DEDUP_MAX_DEFAULT
     dedup_by: Annotated[
         Literal["id", "content", "required_id"],
         Setting("Deduplicate by", Section.DEDUPLICATION, LEVEL_MIN),

@@ -15,7 +15,14 @@ from hashlib import blake2b, sha256
 from trimaran.storage import keys, records
 from trimaran.storage.block import unchecked_body
 from trimaran.storage.levels import DEFAULT_DEDUP_LEVEL
-from trimaran.storage.limits import DEDUP_DEFAULT_MS, DEDUP_FORGET_MAX, ID_END, UNIQUE_CHECKS_MAX
+from trimaran.storage.limits import (
+    DEDUP_DEFAULT_MS,
+    DEDUP_FORGET_MAX,
+    DEDUP_IDS_MAX,
+    DEDUP_MAX_DEFAULT,
+    ID_END,
+    UNIQUE_CHECKS_MAX,
+)
 from trimaran.storage.lookup import find_migration
 from trimaran.storage.options import Options
 from trimaran.storage.records import DEAD, Dedup, Queue
@@ -132,12 +139,16 @@ def remember(work: UnitOfWork, queue: Queue, dedup: bytes, message_id: int, know
     if found is not None:  # replaced, or expired but not yet deleted
         expired = records.decode_dedup(found)
         _forget(work, queue, (expired.until_ms, expired.message_id), dedup)
-    for _ in range(min(queue.dedups - queue.settings.dedup_max + 1, DEDUP_FORGET_MAX)):
+    ids_max = queue.settings.dedup_max
+    kept_ms = min(known_ms, default_window_ms(work))
+    if kept_ms and ids_max == DEDUP_MAX_DEFAULT:
+        ids_max = DEDUP_IDS_MAX
+    for _ in range(min(queue.dedups - ids_max + 1, DEDUP_FORGET_MAX)):
         oldest = work.state.first(keys.dedup_age_prefix(queue.number))
         assert oldest is not None, "the count implies that a record exists"
         age, oldest_dedup = keys.read_dedup_age(oldest[0])
         oldest_until_ms, _ = age
-        if work.level >= DEFAULT_DEDUP_LEVEL and until_ms - oldest_until_ms < min(known_ms, DEDUP_DEFAULT_MS):
+        if kept_ms and until_ms - oldest_until_ms < kept_ms:
             break
         _forget(work, queue, age, oldest_dedup)
     identifiers.add(work, key, records.encode(Dedup(message_id, until_ms)), known_ms)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from tests.storage.test_machine import Shard
 from tests.storage.test_topics_model import Topics
+from trimaran.storage.block import encode_block
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
@@ -85,6 +87,17 @@ def test_dedup_max_forgets_only_ids_older_than_five_minutes(life):
     for name in "dca":
         life.send("q", name.encode(), dedup_id=name)
     assert life.bodies("q") == [b"a", b"b", b"c", b"d", b"a"]
+
+
+@pytest.mark.parametrize(("level", "stored"), [(12, 1), (13, 0)])
+def test_default_dedup_max_does_not_shorten_the_window(monkeypatch, level, stored):
+    monkeypatch.setattr("trimaran.storage.rules.dedup.DEDUP_MAX_DEFAULT", 2)
+    shard = Shard(level)
+    shard.do(PutQueue("q", QueueSettings(dedup_window_ms=60 * MINUTE_MS, dedup_max=2)))
+    for name in "abcda":
+        sent = shard.do(Send("q", 1, [Run(1, Options(dedup_id=name))]), encode_block([(b"", b"")]))
+        shard.now_ms += 10 * MINUTE_MS
+    assert sent.count == stored
 
 
 @pytest.mark.parametrize(
