@@ -313,6 +313,11 @@ def test_unannotated_value_arrives_intact(value):
     assert repr(as_argument(Any, value)) == repr(value)
 
 
+def test_time_zone_is_recognised_by_its_name():
+    moment = BERLIN.replace(tzinfo=ZoneInfo.no_cache("Europe/Berlin"))
+    assert repr(as_argument(Any, moment)) == repr(BERLIN)
+
+
 def test_plain_call_keeps_the_format_of_stored_jobs():
     def ship(mail: Mail, *boxes: int, note=None): ...
 

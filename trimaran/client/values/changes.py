@@ -236,7 +236,8 @@ def _is_same_scalar(sent: Any, received: Any) -> bool:
     if isinstance(sent, _TIMES) and isinstance(received, _TIMES):
         # A constant offset already says what `fold` says: which of two equal wall-clock times is meant.
         if has_zone_rules(sent) or sent.tzinfo is None:
-            return (sent.tzinfo, sent.fold, sent.isoformat()) == (received.tzinfo, received.fold, received.isoformat())
+            is_same_zone = str(sent.tzinfo) == str(received.tzinfo)  # `ZoneInfo` compares by identity
+            return is_same_zone and (sent.fold, sent.isoformat()) == (received.fold, received.isoformat())
         return sent.isoformat() == received.isoformat()
     if type(sent) is type(received):
         if isinstance(sent, Decimal | Exception):
