@@ -98,7 +98,7 @@ async def test_queue_path_implies_the_queue_url(node: Gateway) -> None:
 
 async def test_native_requests_are_not_intercepted(node: Gateway) -> None:
     assert (await ask(node, "GET", "/")).document["description"] == "/openapi.json"
-    assert (await ask(node, "GET", "/v1/queues?Action=ListQueues"))["queues"][0]["queue"] == "jobs"
+    assert (await ask(node, "GET", "/v1/queues?Action=ListQueues"))["type"] == "urn:trimaran:invalid-request"
     assert (await ask(node, "GET", "/healthz?Action=ListQueues")).status == 200
     form = await ask(
         node, "POST", "/v1/queues/jobs/messages", b"Action=ListQueues", form="application/x-www-form-urlencoded"

@@ -132,7 +132,7 @@ async def test_subscription_to_a_foreign_queue_cannot_be_changed(owners: TwoOwne
         ("PUT", "/v1/topics/mine/subscriptions/s", {"queue": OTHERS}),
         ("POST", "/v1/topics/theirs/messages", {"body": "a"}),
         ("POST", "/v1/transactions", {"sends": [{"queue": OTHERS, "messages": [{"body": "a"}]}]}),
-        ("POST", "/send_message?queue=theirs", {"message": "a"}),
+        ("POST", "/send_message", {"message": "a"}),
         ("POST", "/v1/keys", {"roles": ["admin"]}),
         ("GET", "/v1/queues/theirs/messages", None),
     ],

@@ -95,9 +95,9 @@ def no_extension() -> None:
 
     real = settling._settle_segment
 
-    def settle(chunk: Any, operation: Any, segment: Any) -> None:
+    def settle(work: Any, chunk: Any, operation: Any, segment: Any) -> None:
         if type(operation) is not Extend:
-            real(chunk, operation, segment)
+            real(work, chunk, operation, segment)
 
     setattr(settling, "_settle_segment", settle)  # noqa: B010
 

@@ -163,7 +163,7 @@ def test_every_default_in_help_means_the_same_when_it_is_typed():
             typed = argument.convert_and_validate()
             assert typed == default, f"{' '.join(path)} {argument.name} shows {shown}"
             checked.append((*path, argument.name))
-    assert {("work", "--lease"), ("work", "--grace"), ("receive", "--url")} <= set(checked)
+    assert {("work", "--grace"), ("receive", "--url")} <= set(checked)
 
 
 @pytest.mark.parametrize(

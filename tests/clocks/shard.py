@@ -2,6 +2,7 @@
 
 from functools import lru_cache
 from typing import NamedTuple
+from unittest.mock import patch
 
 from trimaran.cluster.backup import point_times
 from trimaran.cluster.backup.catalog import Catalog, Point
@@ -17,6 +18,7 @@ from trimaran.storage.operations.schedules import PutSchedule
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.options import Plan
 from trimaran.storage.queries.schedules import due_schedules, find_schedule
+from trimaran.storage.rules import schedules
 
 HOUR_MS = 3_600_000
 INTERVAL_MS, KEEP_MS = 24 * HOUR_MS, 30 * HOUR_MS
@@ -68,7 +70,9 @@ def advance(shard: Shard, now_ms: int, entry: bytes | None, creates_schedules: b
     runs = {name: set(() if creates_schedules else each) for name, each in zip(CATCH_UPS, shard.runs, strict=True)}
     while due := list(due_schedules(store, now_ms + calendar.offset_ms)):
         operation, _ = occurrence(due[0], now_ms + calendar.offset_ms, "", calendar)
-        apply(operation, encode_block([(b"", b"")]) if operation.occurrence_ms else b"")
+        # Every run succeeds, but stores no message: messages would multiply the states to search.
+        with patch.object(schedules, "_sent", return_value=(1, 1, False)):
+            apply(operation, encode_block([(b"", b"")]) if operation.occurrence_ms else b"")
         if run_ms := operation.occurrence_ms:
             fired.append(run_ms)
             repeated += [run_ms] * (run_ms in runs[operation.schedule])

@@ -38,8 +38,9 @@ def test_sqs_setting_with_51_members_is_malformed_in_a_log_of_level_7():
     assert isinstance(shard.do(put(50)), QueuePut)
 
 
-async def test_sqs_setting_takes_256_members(node):
-    assert (await ask(node, "PUT", "/v1/queues/wide", {"sqs": members(256)})).status == 201
+async def test_stored_sqs_setting_keeps_256_members(node):
+    await node.client.submit(put(256), timeout_ms=1000)
+    assert (await ask(node, "PUT", "/v1/queues/wide", {"sqs": members(256), "lease_ms": 1000})).status == 200
     assert (await ask(node, "GET", "/v1/queues/wide"))["settings"]["sqs"] == members(256)
     refused = await ask(node, "PUT", "/v1/queues/wide", {"sqs": members(257)})
     assert (refused.status, refused["field"], refused["limit"]) == (400, "$.sqs", 256)

@@ -260,8 +260,9 @@ async def test_sends_are_merged_only_with_the_same_dedup_window(shard: RulesShar
     sends = [client.submit(Send("q", 1, runs, [], window_ms), block, timeout_ms=5000) for window_ms in (0, 1000) * 2]
     sent = list(map(asyncio.create_task, sends))
     await eventually(lambda: len(shard.held) == 2, poll_s=0)
+    assert [(item.operation.dedup_window_ms, item.operation.count) for _, item in shard.held] == [(0, 2), (1000, 2)]
     shard.release()
-    assert [each.count for each in await outcomes(sent) if isinstance(each, Sent)] == [1, 1, 1, 0]
+    assert [each.count for each in await outcomes(sent)] == [1, 0, 0, 0]
 
 
 async def test_merged_sends_each_keep_their_sender(shard: RulesShard, client: ShardClient) -> None:
