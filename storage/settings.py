@@ -514,3 +514,5 @@ def without_effect(settings: QueueSettings) -> Iterator[tuple[str, str, str]]:
     backoff = settings.backoff
     if backoff is not None and backoff.kind == "exponential" and backoff.base_ms > backoff.max_ms:
         yield "backoff", f"base_ms has no effect above max_ms, which is {backoff.max_ms}", "Raise max_ms."
+    if backoff is not None and backoff.kind == "fixed" and Backoff().max_ms != backoff.max_ms < backoff.base_ms:
+        yield "backoff", "max_ms does not shorten a fixed delay", "Omit max_ms, and give the delay as base_ms."

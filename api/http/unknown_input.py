@@ -1,4 +1,4 @@
-"""Refuses the query parameters and request bodies that a route would not read.
+"""Refuses the query parameters, conditional headers and request bodies that a route would not read.
 
 A mistyped guard, or a `dry_run` in the wrong place, would otherwise be ignored while the request takes full effect.
 """
@@ -17,6 +17,8 @@ from trimaran.api.http.request import READ_METHODS, REQUEST_BODY_BYTES_MAX, choi
 _EMPTY_BODIES = (b"", b"{}", b"null", b"\x80", b"\xc0")
 """No body, and an empty object and null in JSON and in MessagePack. HTTP libraries send these for "no arguments"."""
 _NAME_CHARACTERS_MAX = 100
+_CONDITIONAL_HEADERS = ("If-Match", "If-None-Match", "If-Unmodified-Since")
+_ONLY_NEW_QUEUE = ("PUT", "/v1/queues/{queue}", "If-None-Match", "*")
 
 
 class RouteInput(NamedTuple):
@@ -35,6 +37,8 @@ def unknown_input_middleware(inputs: Mapping[tuple[str, str], RouteInput]) -> Mi
         if resource is not None and (known := inputs.get((request.method, resource.canonical))) is not None:
             if request.query_string:
                 _check_query(request, known)
+            if request.method not in READ_METHODS:
+                _check_conditions(request, resource.canonical)
             if request.body_exists and not known.has_body:
                 await _check_empty_body(request, known)
         return await handler(request)
@@ -57,6 +61,13 @@ def _check_query(request: web.Request, known: RouteInput) -> None:
         if name in seen:
             raise invalid(name, "this query parameter occurs twice", "Give it once.")
         seen.add(name)
+
+
+def _check_conditions(request: web.Request, path: str) -> None:
+    for name in _CONDITIONAL_HEADERS:
+        if name in request.headers and (request.method, path, name, request.headers[name]) != _ONLY_NEW_QUEUE:
+            remedy = "Omit the header. The only supported condition is If-None-Match: * in the PUT of a queue."
+            raise invalid(name, "this route cannot check this condition", remedy)
 
 
 async def _check_empty_body(request: web.Request, known: RouteInput) -> None:

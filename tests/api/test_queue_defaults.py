@@ -98,6 +98,10 @@ async def test_fifo_name_of_an_existing_standard_queue_keeps_working(node, body)
     [
         ({"count_only_ready": True}, {"count_only_ready": True, "messages_max": 5}),
         ({"backoff": {"base_ms": 3_600_000}}, {"backoff": {"base_ms": 3_600_000, "kind": "fixed"}}),
+        (
+            {"backoff": {"kind": "fixed", "base_ms": 5000, "max_ms": 1000}},
+            {"backoff": {"kind": "fixed", "base_ms": 5000, "max_ms": 5000}},
+        ),
         ({"sqs": {"VisibilityTimeout": "5"}}, {"sqs": {"KmsMasterKeyId": "alias/a"}}),
     ],
 )

@@ -65,6 +65,34 @@ async def test_known_parameter_and_empty_body_are_accepted(node: Gateway, query:
     assert await depth(node) == 0
 
 
+@pytest.mark.parametrize(
+    ("method", "path", "body", "header", "value"),
+    [
+        ("DELETE", JOBS, None, "If-Match", '"7"'),
+        ("POST", f"{JOBS}/purge", None, "If-Unmodified-Since", "Tue, 01 Jan 2030 08:00:00 GMT"),
+        ("PUT", JOBS, {}, "If-None-Match", '"*"'),
+        ("PUT", "/v1/topics/news/subscriptions/all", {"queue": "jobs"}, "If-None-Match", "*"),
+        (
+            "PUT",
+            "/v1/schedules/beat",
+            {"every_ms": 1000, "queue": "jobs", "message": {"body": ""}},
+            "If-None-Match",
+            "*",
+        ),
+    ],
+)
+async def test_write_refuses_a_condition_that_it_would_ignore(node, method, path, body, header, value):
+    node.client.asked.clear()
+    refused = await ask(node, method, path, body, **{header: value})
+    assert (refused.status, node.client.asked) == (400, [])
+    assert refused["field"] == header
+
+
+async def test_conditions_of_a_cache_and_of_a_new_queue_are_accepted(node):
+    assert (await ask(node, "GET", JOBS, If_None_Match='"7"')).status == 200
+    assert (await ask(node, "PUT", "/v1/queues/new", {}, If_None_Match="*")).status == 201
+
+
 async def test_any_read_may_allow_stale_data(node: Gateway) -> None:
     assert (await ask(node, "GET", "/v1/cluster?consistency=local")).status == 200
     assert (await ask(node, "GET", "/v1/cluster?consistency=locale")).status == 400

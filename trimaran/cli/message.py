@@ -21,7 +21,7 @@ from trimaran.api.responses import (
 )
 from trimaran.cli.message_filters import DryRun, State, Task, change_matching, read_filters
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
-from trimaran.cli.terminal.messages import describe_call, read_attribute, show_message
+from trimaran.cli.terminal.messages import describe_call, read_attributes, show_message
 from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import Exit, UsageError, print_json, print_line, printable
 from trimaran.cli.terminal.prompt import Yes
@@ -167,7 +167,7 @@ def set_(
     given: dict[str, Any] = {"delay_ms": delay, "at": at, "ttl_ms": ttl, "priority": priority}
     params = {name: value for name, value in given.items() if value is not None}
     if attribute:
-        params["attributes"] = dict(read_attribute(text) for text in attribute)
+        params["attributes"] = read_attributes(attribute)
     if not params:
         raise UsageError("nothing to change: give --delay, --at, --ttl, --priority or --attribute")
     connect().request("PATCH", _path(queue, message_id), params)

@@ -15,7 +15,7 @@ from trimaran.cli.terminal.body_file import BodyFile
 from trimaran.cli.terminal.client import Client, Connect, explaining_unknown_outcome, path_of
 from trimaran.cli.terminal.file_sender import RETRY_TIMEOUT_S, FileSender
 from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath, read_text
-from trimaran.cli.terminal.messages import as_message, describe_sent, read_attribute, read_body, show_message
+from trimaran.cli.terminal.messages import as_message, describe_sent, read_attributes, read_body, show_message
 from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import (
     CommandError,
@@ -95,7 +95,7 @@ def send(
     if file is None and from_line is not None:
         raise UsageError("--from-line needs --file")
     given = {
-        "attributes": dict(read_attribute(text) for text in attribute) or None,
+        "attributes": read_attributes(attribute) or None,
         "delay_ms": delay,
         "at": at,
         "ttl_ms": ttl,
@@ -246,6 +246,8 @@ def nack(
 
     With --json, one line for each receipt. Exit code 1: a receipt was stale or invalid.
     """
+    if dead_letter and delay is not None:
+        raise UsageError("--delay has no effect with --dead-letter: omit one of them")
     more = {"reason": reason, "give_up": dead_letter} | ({} if delay is None else {"delay_ms": delay})
     return _settle(client, queue, "nack", _read_receipts(receipts, "nacked"), more, json=json)
 

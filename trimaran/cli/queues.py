@@ -12,7 +12,7 @@ from cyclopts import App, Parameter
 from trimaran.api.input.queue_settings import JSON_EXAMPLES, field_name, parse_queue_setting
 from trimaran.api.responses import LossOut, PurgedOut, QueueOut, QueuePutOut, RetriedNowOut
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
-from trimaran.cli.terminal.options import Duration
+from trimaran.cli.terminal.options import Duration, one_value_each
 from trimaran.cli.terminal.output import (
     CommandError,
     UsageError,
@@ -94,8 +94,8 @@ def create(
     ```
     """
     given = {"lease_ms": lease, "retention_ms": retention, "delete_unused_after_ms": delete_unused_after}
-    settings: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
-    settings |= dict(_setting(text) for text in set_)
+    flags = [(name, value) for name, value in given.items() if value is not None]
+    settings: dict[str, Any] = one_value_each([*flags, *map(_setting, set_)])
     client = connect()
     try:
         response = client.request("PUT", path_of("queue", queue), settings, returns=QueuePutOut, only_new=True)
@@ -149,7 +149,7 @@ def set_settings(
     trimaran queues set orders lease=1m dead_letter_queue=dead
     ```
     """
-    response = _change(client, queue, dict(_setting(text) for text in settings), yes=yes)
+    response = _change(client, queue, one_value_each(map(_setting, settings)), yes=yes)
     state = "is changed" if response["changed"] else "already had these settings"
     return Result(response, f"queue {printable(queue)} {state}", _warnings(response))
 

@@ -19,7 +19,7 @@ from trimaran.api.responses import (
     TopicPutOut,
 )
 from trimaran.cli.terminal.client import Client, Connect, Refused, explaining_unknown_outcome, path_of
-from trimaran.cli.terminal.messages import as_message, read_attribute, read_body
+from trimaran.cli.terminal.messages import as_message, read_attributes, read_body
 from trimaran.cli.terminal.output import (
     CommandError,
     UsageError,
@@ -229,7 +229,7 @@ def publish(
     """
     message = as_message(read_body(body)) | {"routing_key": routing_key}
     if attribute:
-        message["attributes"] = dict(map(read_attribute, attribute))
+        message["attributes"] = read_attributes(attribute)
     if group is not None:
         message["group"] = group
     path = path_of("topic", topic, "messages")

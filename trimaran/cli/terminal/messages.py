@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import base64
 import sys
+from collections.abc import Iterable
 from typing import Any
 
 from trimaran.api.responses import DeliveredOut, FoundMessageOut, HeldMessageOut, ListedOut, SentMessageOut
+from trimaran.cli.terminal.options import one_value_each
 from trimaran.cli.terminal.output import UsageError, print_line, printable
 from trimaran.storage.base.wording import counted
 
@@ -16,8 +18,12 @@ def read_body(text: str) -> bytes:
     return sys.stdin.buffer.read() if text == "-" else text.encode("utf-8", "surrogateescape")
 
 
-def read_attribute(text: str) -> tuple[str, str]:
-    """Split NAME=VALUE. Raises `UsageError`."""
+def read_attributes(texts: Iterable[str]) -> dict[str, str]:
+    """Read attributes that are given as NAME=VALUE. Raises `UsageError`."""
+    return one_value_each(map(_read_attribute, texts))
+
+
+def _read_attribute(text: str) -> tuple[str, str]:
     name, equals, value = text.partition("=")
     if not equals or not name:
         raise UsageError(f"--attribute {text!r} is not NAME=VALUE")

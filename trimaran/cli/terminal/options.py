@@ -1,12 +1,15 @@
 """The options that many commands take."""
 
-from collections.abc import Sequence
-from typing import Annotated
+from collections.abc import Iterable, Sequence
+from typing import Annotated, TypeVar
 
 from cyclopts import Parameter, Token
 
 from trimaran.cli.terminal import DEFAULT_URL as DEFAULT_URL
+from trimaran.cli.terminal.output import UsageError, printable
 from trimaran.common.durations import format_duration, parse_duration_ms
+
+T = TypeVar("T")
 
 Url = Annotated[
     str,
@@ -27,3 +30,12 @@ def _show_duration(default_ms: int | None) -> str | None:
 
 Duration = Annotated[int, Parameter(converter=_read_duration, metavar="DURATION", show_default=_show_duration)]
 """An option that the user writes as 250ms, 30s, 1h30m, 7d or a number of seconds. The command gets milliseconds."""
+
+
+def one_value_each(pairs: Iterable[tuple[str, T]]) -> dict[str, T]:
+    """Collect the NAME=VALUE pairs of a command line. Raises `UsageError` if a name has two different values."""
+    values: dict[str, T] = {}
+    for name, value in pairs:
+        if values.setdefault(name, value) != value:
+            raise UsageError(f"{printable(name)} is given twice, with different values: give only one")
+    return values
