@@ -128,7 +128,7 @@ SENDERS_LEVEL = 13
 UNLIMITED_RETENTION_LEVEL = 13
 """A `retention_ms` of 0 keeps messages until they are acked. It is the default (`storage.settings`)."""
 USED_IDS_LEVEL = 13
-"""A queue continues after the message ids of a deleted queue of the same name (`storage.work.used_ids`)."""
+"""A queue or topic continues after the message ids of a deleted one of its name (`storage.work.used_ids`)."""
 
 SCHEDULE_RETRIES_LEVEL = 13
 """A schedule's run that is refused stays due, and is tried again (`storage.rules.schedules`)."""

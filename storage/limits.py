@@ -51,6 +51,9 @@ DEDUP_IDS_MAX = 10_000_000
 DEDUP_MAX_DEFAULT = 100_000
 """The stored default of `dedup_max`. From level 13 on, it stands for `DEDUP_IDS_MAX`."""
 
+DEDUP_MOVES_MAX = 8
+"""Maximum queues through which a dedup id follows a message that transactions move, and successors in one step."""
+
 DEDUP_FORGET_MAX = 2
 """Maximum deduplication records evicted for each new one. After `dedup_max` is lowered, the excess shrinks
 gradually.

@@ -31,6 +31,7 @@ from trimaran.storage.placement import listed
 from trimaran.storage.records import Placed, Routed, Topic
 from trimaran.storage.roles import TOPICS
 from trimaran.storage.work.backup import skipped_ids
+from trimaran.storage.work.used_ids import skipped_by_topic
 
 
 def answer(state: State, query: TopicQuery) -> Outcome:
@@ -56,7 +57,7 @@ def answer(state: State, query: TopicQuery) -> Outcome:
 
 
 def _info(state: State, topic: Topic) -> TopicInfo:
-    published = topic.next_id - 1 - skipped_ids(state)
+    published = topic.next_id - 1 - skipped_ids(state) - skipped_by_topic(state, topic.name)
     return TopicInfo(topic.name, topic.fifo, topic.created_ms, topic.subscriptions, published, topic.labels)
 
 

@@ -10,7 +10,8 @@ types may not, because stores of older releases are decoded with them.
     X NAME               Activity   the last use of a queue that has `delete_unused_after_ms`
     c NUMBER CHUNK       Chunk      messages of one queue that arrived in one log entry, and their states
     B NUMBER CHUNK       Lifetime   when a chunk's messages expire, and from when their age is measured
-    Vi BUCKET            UsedIds    how many message ids deleted queues have used; without BUCKET, in other shards
+    Vi BUCKET            UsedIds    the message ids that deleted queues and topics used; without BUCKET, in other shards
+    Ve NAME              u64        how many message ids a topic has skipped, because deleted topics may have used them
     Vl NAME              Losses     the messages that a queue has lost recently
     Vo NUMBER CHUNK      Origin     where the messages of a chunk were first sent, if they arrived by a move
     r NUMBER RANK (PLACE) CHUNK  -  a ready mark: the chunk with the first such key is received next (see below)
@@ -19,7 +20,7 @@ types may not, because stores of older releases are decoded with them.
     g NUMBER 0xff GROUP  RateWindow the recent deliveries under a group's rate limit; without GROUP, the queue's
     h NUMBER GROUP       Group      a group that has messages: how many are in flight, and where its mark is
     i NUMBER KEY ID      -          producer-assigned key → message
-    u NUMBER DEDUP       Dedup      dedup id → the message that was sent with it
+    u NUMBER DEDUP       Dedup      dedup id → the message that was sent with it, and any successors (`MovedDedup`)
     v NUMBER DUE ID DEDUP -         the dedup ids in order of expiry
     G NUMBER TOKEN ID    Forward    where messages were dead-lettered to while their receipts were valid
     y NUMBER CHUNK       History    the events of a chunk's messages

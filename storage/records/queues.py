@@ -257,6 +257,13 @@ class Dedup(msgspec.Struct, array_like=True, frozen=True):
     until_ms: int
 
 
+class MovedDedup(Dedup, frozen=True):
+    """A dedup id whose message a transaction has removed and sent on. Stored from level 13 on."""
+
+    successors: tuple[tuple[str, int], ...] = ()
+    """The queue and the id of each message that the transaction sent with the same dedup id."""
+
+
 decode_queue = msgspec.msgpack.Decoder(Queue).decode
 decode_consumer_filter = msgspec.msgpack.Decoder(ConsumerFilter).decode
 decode_activity = msgspec.msgpack.Decoder(Activity).decode
@@ -266,3 +273,4 @@ decode_group = msgspec.msgpack.Decoder(Group).decode
 decode_rate_window = msgspec.msgpack.Decoder(RateWindow).decode
 decode_sweep = msgspec.msgpack.Decoder(Sweep).decode
 decode_dedup = msgspec.msgpack.Decoder(Dedup).decode
+decode_moved_dedup = msgspec.msgpack.Decoder(MovedDedup).decode

@@ -4,13 +4,17 @@ A message is a duplicate if its dedup id was seen within the queue's window. A *
 message with the same key is ready, delayed or leased.
 
 A transaction that removes a message may send it again, for example corrected. The new message then takes over the dedup
-id. It would otherwise be discarded, and no copy would be left.
+id. It would otherwise be discarded, and no copy would be left. If the transaction sends it to another queue, the dedup
+id's record names that *successor*, so that a later transaction can move the message back in the same way.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from hashlib import blake2b, sha256
+from itertools import islice
+
+from msgspec.structs import replace
 
 from trimaran.storage import keys, records
 from trimaran.storage.block import unchecked_body
@@ -20,12 +24,14 @@ from trimaran.storage.limits import (
     DEDUP_FORGET_MAX,
     DEDUP_IDS_MAX,
     DEDUP_MAX_DEFAULT,
+    DEDUP_MOVES_MAX,
     ID_END,
     UNIQUE_CHECKS_MAX,
 )
 from trimaran.storage.lookup import find_migration
 from trimaran.storage.options import Options
 from trimaran.storage.records import DEAD, Dedup, Queue
+from trimaran.storage.records.queues import MovedDedup, decode_moved_dedup
 from trimaran.storage.rules.batches import Batch, BatchPart, ParsedBlock
 from trimaran.storage.work import identifiers
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -62,6 +68,8 @@ def parts_of(
             known = _find(work, queue, dedup, known_ms) if has_id and original is None else None
             if has_id and by_content and original is None and known is None and _has_format_2_records(work):
                 known = _find(work, queue, _format_2_content_id(queue, options, block, position), known_ms)
+            if known is not None and work.removed and _is_replaced(work, queue, known[0], options, block, position):
+                known = None
             if options.unique and original is None and known is None:
                 original = keyed.get(options.key)
                 known = _find_live(work, queue, options.key) if original is None else None
@@ -82,9 +90,54 @@ def _find(work: UnitOfWork, queue: Queue, dedup: bytes, known_ms: int) -> tuple[
     known = None if found is None else records.decode_dedup(found)
     if known is None or known.until_ms <= work.now_ms:
         return None
-    if work.removed is not None and (queue.name, known.message_id) in work.removed:
-        return None
     return known.message_id, known.until_ms - known_ms
+
+
+def _is_replaced(
+    work: UnitOfWork, queue: Queue, message_id: int, options: Options, block: ParsedBlock, position: int
+) -> bool:
+    """Whether the running transaction has removed the original of a duplicate, or one of the original's successors."""
+    assert work.removed is not None
+    messages = [(queue.name, message_id)]
+    for name, each_id in islice(messages, DEDUP_MOVES_MAX):  # the list grows meanwhile
+        holder = work.queue(name)
+        found = None if holder is None else _find_with_successors(work, holder, options, block, position)
+        if found is not None and found[1].message_id == each_id:
+            messages += found[1].successors
+    return not work.removed.isdisjoint(messages)
+
+
+def record_successors(
+    work: UnitOfWork, queue: Queue, batches: list[Batch], block: ParsedBlock, ids: dict[int, int]
+) -> None:
+    """Record which new messages have the dedup id of one that the transaction has removed. `ids` is by position."""
+    assert work.removed is not None
+    for name in sorted({name for name, _ in work.removed})[:DEDUP_MOVES_MAX]:
+        source = work.queue(name)
+        if source is None or not source.dedups:
+            continue
+        for batch in batches:
+            for position in range(batch.first, batch.first + batch.count):
+                found = _find_with_successors(work, source, batch.options, block, position)
+                if found is None or position not in ids:
+                    continue
+                key, known = found
+                if (name, known.message_id) in work.removed and len(known.successors) < DEDUP_MOVES_MAX:
+                    moved = replace(known, successors=(*known.successors, (queue.name, ids[position])))
+                    identifiers.delete(work.state, key)
+                    identifiers.add(work, key, records.encode(moved), known.until_ms - work.now_ms)
+
+
+def _find_with_successors(
+    work: UnitOfWork, queue: Queue, options: Options, block: ParsedBlock, position: int
+) -> tuple[bytes, MovedDedup] | None:
+    """Return the key and the record of the dedup id that a message would have in a queue, within its window."""
+    if not options.dedup_id and queue.settings.dedup_by != "content":
+        return None
+    key = keys.dedup_key(queue.number, _dedup_id(queue, options, block, position))
+    found = identifiers.get(work.state, key)
+    known = None if found is None else decode_moved_dedup(found)
+    return None if known is None or known.until_ms <= work.now_ms else (key, known)
 
 
 def _find_live(work: UnitOfWork, queue: Queue, key: str) -> tuple[int, int] | None:

@@ -116,7 +116,12 @@ def place(
     if not is_plain:
         for producer in {batch.options.producer: None for batch in batches if batch.options.producer}:
             record_seen(work, "producer", producer)
-    return _add(work, queue, parts, block, source, window_ms)
+    placement = _add(work, queue, parts, block, source, window_ms)
+    if work.removed:
+        new = [run for run in placement.runs if not run.duplicate]
+        ids = {run.first + at: run.message_id + at for run in new for at in range(run.count)}
+        dedup.record_successors(work, queue, batches, block, ids)
+    return placement
 
 
 def _refusal(queue: Queue, batches: list[Batch]) -> Refused | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
-from trimaran.storage.levels import SEALED_SIGNING_LEVEL
+from trimaran.storage.levels import SEALED_SIGNING_LEVEL, USED_IDS_LEVEL
 from trimaran.storage.limits import (
     SUBSCRIPTIONS_MAX,
     TOPIC_LABELS_BYTES_MAX,
@@ -44,7 +44,7 @@ from trimaran.storage.roles import admits
 from trimaran.storage.rules.links import unlink
 from trimaran.storage.rules.queues import delete_queue
 from trimaran.storage.subscription_queues import is_subscription_queue, subscription_queue
-from trimaran.storage.work import owners, usage
+from trimaran.storage.work import owners, usage, used_ids
 from trimaran.storage.work.numbers import first_message_id, topic_number
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -89,9 +89,8 @@ def put_topic(work: UnitOfWork, operation: PutTopic) -> Outcome:
     if refused is not None:
         return refused
     work.shard.topics += 1
-    topic = Topic(
-        operation.topic, topic_number(work), operation.fifo, work.now_ms, first_message_id(work), labels=labels
-    )
+    first_id = first_message_id(work) + used_ids.start_topic(work.state, operation.topic)
+    topic = Topic(operation.topic, topic_number(work), operation.fifo, work.now_ms, first_id, labels=labels)
     topic.owner = operation.owner
     work.put_topic(topic)
     _record_topic(work, operation, None, labels)
@@ -113,6 +112,8 @@ def delete_topic(work: UnitOfWork, name: str) -> Outcome:
     work.set_timer(work.now_ms, keys.TIMER_TOPIC, keys.u32(topic.number))
     for key in [key for key, _ in work.state.scan(keys.name_key(subscription_queue(name, "")))]:
         delete_queue(work, DeleteQueue(key[1:].decode()))
+    if work.level >= USED_IDS_LEVEL:
+        used_ids.end_topic(work.state, name, topic.next_id - first_message_id(work))
     work.state.delete(keys.topic_key(name))
     owners.forget_topic(work.state, name)
     unlink(work, name)

@@ -4,6 +4,8 @@ The records have a fixed maximum size, however many queues are deleted. A digest
 records, which holds the counts of up to `NAMES_PER_BUCKET` names. When a record is full, its lowest count becomes the
 count of every name that the record lacks. A count can thus be too high, which only skips ids, but never too low.
 
+A topic is counted in the same way, under the name `topics/NAME`.
+
 A count excludes the ids that restores have skipped, because those are the same for every queue.
 """
 
@@ -40,6 +42,25 @@ def record(state: State, name: str, used: int) -> None:
         lowest = min(bucket.by_digest, key=bucket.by_digest.__getitem__)
         bucket.others = max(bucket.others, bucket.by_digest.pop(lowest))
     state.put(key, records.encode(bucket))
+
+
+def start_topic(state: State, name: str) -> int:
+    """Return how many ids a new topic must skip, and store that number for `skipped_by_topic`."""
+    if skipped := count(state, f"topics/{name}"):
+        state.put(keys.EARLIER_TOPIC_IDS + name.encode(), keys.u64(skipped))
+    return skipped
+
+
+def skipped_by_topic(state: State, name: str) -> int:
+    """Return how many ids a topic skipped when it was created."""
+    found = state.get(keys.EARLIER_TOPIC_IDS + name.encode())
+    return 0 if found is None else keys.read_u64(found)
+
+
+def end_topic(state: State, name: str, used: int) -> None:
+    """Record that the topics of this name have used this many ids in all, and that the last one is deleted."""
+    record(state, f"topics/{name}", used)
+    state.delete(keys.EARLIER_TOPIC_IDS + name.encode())
 
 
 def highest(state: State) -> int:

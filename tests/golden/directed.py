@@ -89,11 +89,11 @@ class Writer:
     def send(self, queue: str, count: int = 1, **options) -> None:
         self.do(Send(queue, count, [Run(count, Options(**options))]))
 
-    def replace_first(self, queue: str, **options) -> None:
+    def replace_first(self, queue: str, to: str = "", **options) -> None:
         """Receive the first message of a queue. Then ack it and send another one, in one transaction."""
         self.do(Receive(queue, 1, 1000, 1))
         block = encode_block([(b"replacement", b"")])
-        steps = [Ack(queue, [Claim(1, 1, 1)]), Send(queue, 1, [Run(1, Options(**options))])]
+        steps = [Ack(queue, [Claim(1, 1, 1)]), Send(to or queue, 1, [Run(1, Options(**options))])]
         item = encode_item(1, 10 * len(self.script.payloads) + 1, Transaction(steps, [len(block)]), block)
         self.script.payloads.append(encode_entry(self.now_ms, [item]))
 
@@ -135,7 +135,7 @@ def scripts() -> list[Script]:
     cases += (_losses, _ages_and_continuing_losses)
     cases += (_senders,)
     cases += (_refused_and_repeated_runs, _selective_redrives)
-    cases += (_default_dedup_and_replacements, _needed_queues)
+    cases += (_default_dedup_and_replacements, _needed_queues, _moved_dedup_ids, _recreated_topic)
     cases += (_unlimited_retention, _used_ids)
     cases += (_workflow_digests,)
     cases += (_rate_windows, _changed_limits)
@@ -952,6 +952,27 @@ def _default_dedup_and_replacements() -> Writer:
     log.send("q", dedup_id="a")
     log.after(5 * MINUTE_MS)
     log.send("q", dedup_id="a")
+    return log
+
+
+def _moved_dedup_ids() -> Writer:
+    log = Writer("transactions move a message away and back with its dedup id")
+    log.do(RaiseLevel(13))
+    for name in ("q", "retry", "review"):
+        log.queue(name)
+    log.send("q", dedup_id="a")
+    log.replace_first("q", to="retry", dedup_id="a")
+    log.replace_first("retry", to="review", dedup_id="a")
+    log.replace_first("review", to="q", dedup_id="a")
+    return log
+
+
+def _recreated_topic() -> Writer:
+    log = Writer("a topic continues after the ids of a deleted one")
+    log.do(RaiseLevel(13))
+    for _ in range(2):
+        log.do(topics.PutTopic("t"), Publish("t", 1, targets=[]), topics.DeleteTopic("t"))
+    log.do(topics.PutTopic("t"))
     return log
 
 

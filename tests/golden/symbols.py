@@ -109,6 +109,7 @@ STORED = {
     "record: chunk with sender": records.messages.ChunkWithSender,
     "record: consumer filter": records.ConsumerFilter,
     "record: dedup": records.Dedup,
+    "record: moved dedup": records.queues.MovedDedup,
     "record: forward": records.Forward,
     "record: group": records.Group,
     "record: rate window": records.queues.RateWindow,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
 from tests.storage.test_machine import Shard
@@ -122,6 +124,58 @@ def test_transaction_stores_the_replacement_of_the_message_that_it_acks(life, se
         life.replace(Ack(queue, claims, late=True), "q", [b"row", b"row"], **options)
         life.send("q", b"row", **options)
         assert [life.bodies(name) for name in ("q", "dead", "last")] == [[b"row"], [], []]
+
+
+@pytest.mark.parametrize(
+    ("settings", "options", "route"),
+    [
+        ({}, {"dedup_id": "x"}, ["retry"]),
+        ({}, {"dedup_id": "x"}, ["retry", "review"]),
+        ({"dedup_scope": "group"}, {"dedup_id": "x", "group": "g"}, ["retry", "review"]),
+        ({"dedup_by": "content"}, {}, ["retry"]),
+    ],
+)
+def test_transactions_move_a_message_away_and_back_with_its_dedup_id(life, settings, options, route):
+    life.queue("retry")
+    life.queue("review")
+    life.queue("q", **settings)
+    life.send("q", b"job", **options)
+    for _ in range(3):
+        for source, destination in pairwise(["q", *route, "q"]):
+            life.replace(Ack(source, life.receive(source)), destination, [b"job"], **options)
+            life.send("q", b"job", **options)
+            assert {name: bodies for name in life.model.queues if (bodies := life.bodies(name))} == {
+                destination: [b"job"]
+            }
+
+
+def test_moved_message_returns_after_the_window_of_the_other_queue(life):
+    life.queue("q", dedup_window_ms=60 * MINUTE_MS)
+    life.queue("retry")
+    life.send("q", b"job", dedup_id="x")
+    life.replace(Ack("q", life.receive("q")), "retry", [b"job"], dedup_id="x")
+    life.run_all_timers(10 * MINUTE_MS, 3)
+    life.replace(Ack("retry", life.receive("retry")), "q", [b"job"], dedup_id="x")
+    assert life.bodies("q") == [b"job"]
+
+
+def test_repeated_input_is_a_duplicate_of_a_message_that_has_moved_on(life):
+    for name in ("shop", "import", "q", "out"):
+        life.queue(name)
+    for source in ("shop", "import"):
+        life.send(source, b"order", dedup_id="x")
+    for source, destination in (("shop", "q"), ("q", "out"), ("import", "q")):
+        life.replace(Ack(source, life.receive(source)), destination, [b"order"], dedup_id="x")
+    assert (life.bodies("q"), life.bodies("out")) == ([], [b"order"])
+
+
+def test_dedup_ends_a_cycle_of_different_messages(life):
+    life.queue("urls")
+    life.queue("pages")
+    life.send("urls", b"home", dedup_id="home")
+    life.replace(Ack("urls", life.receive("urls")), "pages", [b"html"], dedup_id="page of home")
+    life.replace(Ack("pages", life.receive("pages")), "urls", [b"home"], dedup_id="home")
+    assert life.bodies("urls") == []
 
 
 def test_transaction_acks_a_repeated_input_whose_output_is_a_duplicate(life):

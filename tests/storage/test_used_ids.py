@@ -1,14 +1,19 @@
-"""A queue never reuses a message id of a deleted queue of the same name."""
+"""A queue or topic never reuses a message id of a deleted one of the same name."""
 
 import random
+
+import pytest
 
 from tests.storage.shards.harness import ENABLED, Splittable
 from tests.storage.test_machine import Shard
 from trimaran.storage import keys
+from trimaran.storage.block import encode_block
 from trimaran.storage.operations.backup import MarkRestored, ResumeCluster
 from trimaran.storage.operations.messages import GetMessage
+from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.shards.operations import EndSplit, GetUsedIds
+from trimaran.storage.operations.topics import DeleteTopic, GetTopic, PutTopic
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.settings import MINUTE_MS, QueueSettings
 from trimaran.storage.work import used_ids
@@ -27,6 +32,17 @@ def test_ids_continue_in_a_recreated_queue_and_begin_at_one_in_another():
     assert [use(shard, "q", 3), use(shard, "other"), use(shard, "q", 2), use(shard, "q")] == [1, 1, 4, 6]
     shard.do(PutQueue("q", QueueSettings()))
     assert answer(shard.store, GetMessage("q", 1))[0].final_state.what == "forgotten"
+
+
+@pytest.mark.parametrize(("level", "first_ids"), [(12, [1, 1, 1]), (13, [1, 3, 5])])
+def test_ids_continue_in_a_recreated_topic_which_counts_only_its_own_messages(level, first_ids):
+    shard = Shard(level)
+    use(shard, "t", 7)
+    for first_id in first_ids:
+        shard.do(PutTopic("t"))
+        assert shard.do(Publish("t", 2, targets=[]), encode_block([(b"", b"")] * 2)).message_id == first_id
+        assert answer(shard.store, GetTopic("t"))[0].published == 2
+        shard.do(DeleteTopic("t"))
 
 
 def test_ids_continue_after_a_queue_has_deleted_itself():

@@ -487,7 +487,7 @@ class ModelComparison(RuleBasedStateMachine):
             assert reported == Refused(refusals.TOPIC_NOT_FOUND)
             return
         subscriptions, labels = len(topic.subscriptions), topic.labels
-        published = topic.next_id - self.model.restores.first_id
+        published = topic.next_id - self.model.restores.first_id - topic.earlier_ids
         expected = TopicInfo(name, topic.fifo, topic.created_ms, subscriptions, published, labels)
         assert reported == expected
         listed, _ = answer(store, ListSubscriptions(name))

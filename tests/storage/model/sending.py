@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from hashlib import sha256
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from tests.storage.model.state import Body, Message, Queue, rank
+from trimaran.storage.limits import DEDUP_MOVES_MAX
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import Refused
@@ -56,6 +58,7 @@ class Sending:
         for option, content, original in zip(options, bodies, originals, strict=True):
             if original is None:
                 ids.append(self.add(queue, option, content))
+                self.record_successor(queue, ids[-1], option, content)
             else:
                 ids.append(ids[-1 - original[0]] if original[0] < 0 else original[0])
             runs.append(
@@ -65,12 +68,7 @@ class Sending:
         return Sent(first_id, queue.next_id - first_id, self._naive.now_ms, runs if duplicates else [])
 
     def dedup(self, queue: Queue, option: Options, content: Body) -> tuple[str, str] | None:
-        settings = queue.settings
-        if not queue.dedup_window_ms or not (option.dedup_id or settings.dedup_by == "content"):
-            return None
-        return option.group if settings.dedup_scope == "group" else "", option.dedup_id or sha256(
-            content[0]
-        ).hexdigest()
+        return dedup_of(queue, option, content) if queue.dedup_window_ms else None
 
     def originals(self, queue: Queue, options: list[Options], bodies: list[Body]) -> list[tuple[int, int] | None]:
         """Return None for each new message, and (original's id, send time) for each duplicate.
@@ -84,7 +82,7 @@ class Sending:
             known = queue.dedups.get(dedup) if dedup is not None else None
             if dedup is not None and dedup in seen:
                 found.append((-1 - seen[dedup], self._naive.now_ms))
-            elif known is not None and known[1] > self._naive.now_ms and not self.is_replaced(queue, known[0]):
+            elif known is not None and known[1] > self._naive.now_ms and not self.is_replaced(queue, option, content):
                 found.append((known[0], known[1] - queue.dedup_window_ms))
             else:
                 found.append(self.live(queue, option.key, options[:position], found) if option.unique else None)
@@ -92,9 +90,27 @@ class Sending:
                     seen[dedup] = position
         return found
 
-    def is_replaced(self, queue: Queue, message_id: int) -> bool:
-        """Whether the running transaction has removed the message that was sent to this queue with this id."""
-        return (self._naive.name_of(queue), message_id) in (self._naive.removed or ())
+    def original_in(self, name: str, option: Options, content: Body) -> int | None:
+        """Return the id of the message that has this message's dedup id in the named queue."""
+        queue = self._naive.queues.get(name)
+        known = None if queue is None else queue.dedups.get(dedup_of(queue, option, content))
+        return known[0] if known is not None and known[1] > self._naive.now_ms else None
+
+    def is_replaced(self, queue: Queue, option: Options, content: Body) -> bool:
+        """Whether the running transaction has removed this message's original, or one of its successors."""
+        start = self._naive.name_of(queue)
+        line = [(start, self.original_in(start, option, content))]
+        for name, message_id in islice(line, DEDUP_MOVES_MAX):
+            if self.original_in(name, option, content) == message_id:
+                line += self._naive.queues[name].successors.get(message_id, [])
+        return any(each in (self._naive.removed or ()) for each in line)
+
+    def record_successor(self, queue: Queue, message_id: int, option: Options, content: Body) -> None:
+        for name, removed_id in self._naive.removed or ():
+            if self.original_in(name, option, content) == removed_id:
+                successors = self._naive.queues[name].successors.setdefault(removed_id, [])
+                successors.append((self._naive.name_of(queue), message_id))
+                del successors[DEDUP_MOVES_MAX:]
 
     def live(
         self, queue: Queue, key: str, before: list[Options], found: list[tuple[int, int] | None]
@@ -167,6 +183,14 @@ class Sending:
                     del queue.dedups[oldest]
             queue.dedups[dedup] = (message.message_id, now_ms + queue.dedup_window_ms)
         return message.message_id
+
+
+def dedup_of(queue: Queue, option: Options, content: Body) -> tuple[str, str] | None:
+    """Return the scope and the dedup id that a message has in a queue."""
+    settings = queue.settings
+    if not (option.dedup_id or settings.dedup_by == "content"):
+        return None
+    return option.group if settings.dedup_scope == "group" else "", option.dedup_id or sha256(content[0]).hexdigest()
 
 
 def share_of(sent: Sent, first: int, count: int) -> Sent:

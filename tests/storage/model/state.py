@@ -126,6 +126,8 @@ class Queue:
     active_until_ms: int = 0
     dedups: dict[tuple[str, str], tuple[int, int]] = field(default_factory=dict)
     """(scope, dedup id or content digest) → (message id, expiry), oldest first."""
+    successors: dict[int, list[tuple[str, int]]] = field(default_factory=dict)
+    """By message id, the messages with the same dedup id that the transaction which removed it has sent."""
     filter_indexes: list[FilterIndex] = field(default_factory=list)
     indexing_step: int = 0
     counts: Counts = field(default_factory=Counts)

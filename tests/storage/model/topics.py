@@ -31,6 +31,8 @@ class Topic:
     fifo: bool
     created_ms: int
     next_id: int = 1
+    earlier_ids: int = 0
+    """How many ids the deleted topics of the same name have used."""
     subscriptions: dict[str, PutSubscription] = field(default_factory=dict)
     needs_queue: dict[str, bool] = field(default_factory=dict)
     labels: dict[str, str] = field(default_factory=dict)
@@ -70,8 +72,9 @@ class Topics:
         for name, text in operation.expected_labels.items():
             if (topic.labels.get(name, "") if topic else "") != text:
                 return Refused(refusals.SETTINGS_CHANGED)
+        used = self.model.used_ids.get(f"topics/{operation.topic}", 0)
         mine = self.known.setdefault(
-            operation.topic, Topic(operation.fifo, self.model.now_ms, self.model.restores.first_id)
+            operation.topic, Topic(operation.fifo, self.model.now_ms, self.model.restores.first_id + used, used)
         )
         before = dict(mine.labels)
         for name, text in operation.labels.items():
@@ -86,6 +89,8 @@ class Topics:
         match operation:
             case DeleteTopic():
                 del self.known[operation.topic]
+                if self.model.level >= 13:
+                    self.model.used_ids[f"topics/{operation.topic}"] = topic.next_id - self.model.restores.first_id
                 for subscription in topic.subscriptions.values():
                     self.model.push.unsubscribed(subscription)
                 return Done()
