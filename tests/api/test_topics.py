@@ -259,3 +259,10 @@ async def test_publish_skips_a_deleted_queue_that_was_temporary_or_bound_by_komb
     assert (await subscribe(node, name, queue="q")).status == 201
     await ask(node, "DELETE", "/v1/queues/q")
     assert [each["queue"] for each in (await publish(node, {"body": "x"}))["messages"][0]["queues"]] == ["all"]
+
+
+async def test_cloud_event_is_not_published_as_if_its_data_were_the_request(node: Gateway) -> None:
+    await prepare(node)
+    event = {"ce-specversion": "1.0", "ce-id": "7", "ce-source": "/forum", "ce-type": "comment.added"}
+    assert (await ask(node, "POST", "/v1/topics/t/messages", {"body": "a comment"}, **event)).status == 400
+    assert (await ask(node, "GET", "/v1/queues/all"))["ready"] == 0

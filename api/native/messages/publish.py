@@ -18,6 +18,7 @@ from trimaran.api.http.fields import Duplicate, Id, RoutingKey, Time, describe
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import choice, path_number, queue_name, read_either, respond, too_large
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.messages.cloud_events import is_event
 from trimaran.api.native.messages.shared_ids import check_distinct
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import CONSISTENCY, KEY, TRACEPARENT, Route, Section, in_query
@@ -122,6 +123,9 @@ async def publish_messages(request: web.Request) -> web.Response:
     """Publish a message or an atomic batch, or do a dry run."""
     topic = queue_name(request, "topic")
     is_dry_run = choice(request, "dry_run", "false", "true") == "true"
+    if is_event(request):
+        remedy = "Send the event to a queue, or publish its data as body_json and its ce- headers as attributes."
+        raise invalid("$", "a topic does not accept CloudEvents", remedy)
     params = await read_either(request, PublishIn, PackedPublishIn)
     if not is_dry_run:
         return respond(request, await publish(partial(submit, request), topic, params, trace_of(request.headers)), 201)
@@ -237,7 +241,7 @@ def _problem(refusal: Refused, place: str) -> Problem:
             "remedy": "Simplify the body or the filter, or filter on an attribute. See docs/use/filters.md.",
         }
     if refusal.code == SUBSCRIBED_QUEUE_MISSING:
-        problem.document["detail"] = f"The queue of subscription {refusal.detail} was deleted."
+        problem.document["detail"] = f"The queue of subscription {refusal.detail} was deleted, or recreated as FIFO."
     if refusal.queue:
         problem.document["queue"] = refusal.queue
         problem.document["detail"] += f" Nothing was published, because of queue {refusal.queue}."
