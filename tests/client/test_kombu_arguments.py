@@ -4,6 +4,7 @@ import asyncio
 import random
 from datetime import UTC, datetime
 from decimal import Decimal
+from functools import partial
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -22,6 +23,7 @@ from trimaran.adapters import kombu_settings
 
 cluster = test_kombu.cluster
 scenario = test_kombu.scenario
+TASK = {"task": "greet", "id": "7"}
 TO_DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 
 
@@ -154,6 +156,31 @@ def test_kombu_mandatory_message_needs_a_queue(scenario):
         publish("x", exchange="x", routing_key="unbound", mandatory=True)
     with pytest.raises(scenario.connection.channel_errors):
         publish("x", routing_key="missing", mandatory=True, delivery_mode="transient")
+
+
+@pytest.mark.parametrize("kind", ["direct", "topic"])
+def test_kombu_task_whose_routing_key_has_no_queue_is_refused(scenario, kind):
+    queue = Queue("q", Exchange("x", type=kind), "bound")(scenario.connection)
+    queue.declare()
+    publish = partial(Producer(scenario.connection).publish, "x", exchange="x")
+    publish(routing_key="bound", headers=TASK)
+    publish(routing_key="unbound")
+    with pytest.raises(ChannelError, match="unbound"):
+        publish(routing_key="unbound", headers=TASK)
+    queue.queue_unbind()
+    with pytest.raises(ChannelError):
+        publish(routing_key="bound", headers=TASK)
+
+
+def test_kombu_task_may_be_broadcast_to_nobody(scenario):
+    Exchange("news", type="fanout")(scenario.connection).declare()
+    scenario.client.topic("unlabelled").create()
+    publish = partial(Producer(scenario.connection).publish, "x", routing_key="any", headers=TASK)
+    publish(exchange="news")
+    publish(exchange="unlabelled")
+    scenario.client.topic("unlabelled").subscribe(scenario.client.queue("q").create(), pattern="other")
+    with pytest.raises(ChannelError):
+        publish(exchange="unlabelled")
 
 
 @pytest.mark.parametrize(("exchange", "name"), [("", "timeout"), ("x", "confirm_timeout")])

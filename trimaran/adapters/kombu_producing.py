@@ -77,7 +77,8 @@ class ProducingChannel(Topology):
         """Publish a message to `exchange`. If `exchange` is empty, send the message to the queue named `routing_key`.
 
         Tasks and their results are never sent in the background: the call waits for the cluster's response. It raises
-        `TimeoutError` after `timeout` or `confirm_timeout`, and `ChannelError` if a `mandatory` message has no queue.
+        `TimeoutError` after `timeout` or `confirm_timeout`. It raises `ChannelError` if no queue gets a `mandatory`
+        message, or a task that is not a broadcast.
         """
         refuse_arguments("publish", {"immediate": immediate} if immediate else None)
         check_unchanged(message["headers"], "headers")
@@ -92,7 +93,8 @@ class ProducingChannel(Topology):
         may_be_lost = not mandatory and "task" not in task_fields(message)
         is_transient = may_be_lost and message["properties"].get("delivery_mode") == TRANSIENT_DELIVERY_MODE
         if exchange:
-            if not self._publish(body, exchange, routing_key, options, timeout_s, is_transient) and mandatory:
+            is_queued = self._publish(body, exchange, routing_key, options, timeout_s, is_transient)
+            if not is_queued and not may_be_lost and (mandatory or self._routes_by_key(exchange)):
                 text = f"the exchange {exchange} has no binding for the routing key {routing_key!r}"
                 raise ChannelError(text, reply_code=NO_ROUTE)
             return

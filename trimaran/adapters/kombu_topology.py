@@ -422,6 +422,18 @@ class Topology(virtual.Channel):
             return dict(self._client.request("GET", self._topic(exchange)))
         return None
 
+    def _exchange_type(self, exchange: str) -> str:
+        """Return the type of an exchange, or "" if neither this connection nor the topic's label knows it."""
+        if exchange in self.state.exchanges:
+            return str(self.state.exchanges[exchange]["type"])
+        return str((self._topic_info(exchange) or {}).get("labels", {}).get(TYPE_LABEL, ""))
+
+    def _routes_by_key(self, exchange: str) -> bool:
+        """Whether an exchange that has just routed a message to no queue is known not to be a fanout."""
+        if kind := self._exchange_type(exchange):
+            return kind != "fanout"
+        return self.count_bound_queues(exchange) > 0
+
     def exchange_delete(self, exchange: str, if_unused: bool = False, **_: Any) -> None:
         """Delete the exchange's topic. Bound queues remain. With `if_unused`, they cause `PreconditionFailed`."""
         if if_unused and self.count_bound_queues(exchange):
@@ -436,10 +448,7 @@ class Topology(virtual.Channel):
         """Subscribe the queue to a routing key, or to all messages if the exchange is a fanout."""
         exchange = exchange or "amq.direct"
         refuse_arguments("binding", arguments)
-        if exchange in self.state.exchanges:
-            kind = self.state.exchanges[exchange]["type"]
-        else:
-            kind = (self._topic_info(exchange) or {}).get("labels", {}).get(TYPE_LABEL)
+        kind = self._exchange_type(exchange)
         params: dict[str, Any] = {"queue": self._queue(queue).name, "pattern": routing_key or NO_KEY}
         if kind == "fanout":
             params["pattern"] = "#"
