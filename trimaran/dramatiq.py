@@ -10,11 +10,11 @@ import logging
 import os
 import time
 from collections import deque
-from collections.abc import Iterable, MutableMapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from datetime import datetime
 from typing import Any
-from weakref import WeakValueDictionary
 
 import dramatiq
 from dramatiq.broker import Broker, Consumer, MessageProxy
@@ -35,7 +35,7 @@ from trimaran.client.background import LOOP, in_background
 from trimaran.client.blocking import Client, Queue
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.declarations import set_command
-from trimaran.client.errors import APIError, DeadLetter, NotFound, Unavailable
+from trimaran.client.errors import AccessDenied, APIError, DeadLetter, NotFound, Unavailable
 from trimaran.client.messages import AsyncMessage, describe_error
 from trimaran.client.names import sanitize_name
 from trimaran.client.tracebacks import format_traceback
@@ -45,6 +45,8 @@ POLL_S = 0.1
 """Polling interval for `join`, and for the result of a message that has not been sent yet."""
 ACK_INTERVAL_S = 0.005
 """While tasks finish in quick succession, their acks are collected for this long."""
+_FINISHING: ContextVar[_Proxy | None] = ContextVar("finishing", default=None)
+"""The message whose actor has ended, while middleware sends its retry, its callbacks or its pipeline's next step."""
 log = logging.getLogger("trimaran")
 warn_if_too_old(dramatiq)
 
@@ -77,8 +79,6 @@ class TrimaranBroker(Broker):
         options["dramatiq_dead_message_ttl"] = os.environ.get("dramatiq_dead_message_ttl")  # noqa: SIM112
         urls, self._prefix = translate_arguments(urls, options)
         self.client = Client(urls, key=key, ca=ca)
-        self._predecessors: WeakValueDictionary[str, _Proxy] = WeakValueDictionary()
-        """The steps of pipelines that this process holds, by the id of the message that follows each."""
 
     def queue(self, name: str) -> Queue[Any]:
         """Return the Trimaran queue for a dramatiq queue name."""
@@ -96,17 +96,33 @@ class TrimaranBroker(Broker):
             self.queues[queue_name] = None
             self.emit_after("declare_queue", queue_name)
 
+    def emit_before(self, signal: str, *args: Any, **kwargs: Any) -> None:
+        """Call the middleware. Raises `AccessDenied` at a worker's start if a `result_ttl` cannot take effect."""
+        super().emit_before(signal, *args, **kwargs)
+        if signal == "worker_boot":
+            served = args[0].consumer_whitelist or self.queues
+            for results in self.middleware:
+                if isinstance(results, Results) and isinstance(results.backend, TrimaranResults):
+                    results.backend.apply_ttls(results, served)
+
+    def emit_after(self, signal: str, *args: Any, **kwargs: Any) -> None:
+        """Call the middleware, so that `enqueue` knows the message on whose behalf the middleware sends."""
+        is_finishing = signal in ("process_message", "skip_message") and isinstance(args[0], _Proxy)
+        token = _FINISHING.set(args[0] if is_finishing else _FINISHING.get())
+        try:
+            super().emit_after(signal, *args, **kwargs)
+        finally:
+            _FINISHING.reset(token)
+
     def enqueue(self, message: Message[Any], *, delay: int | None = None) -> Message[Any]:
         """Send a message, with its `message_id` as the lookup key. `delay` is in milliseconds, up to ten years."""
         self.emit_before("enqueue", message, delay)
         try:
             self._send(message, delay)
         except Exception as error:
-            # dramatiq only logs that it could not send a retry or a pipeline's next step, and then acks the message
-            # from which that work comes. Keep that message as a dead letter.
-            given: object = message
-            source = given if isinstance(given, _Proxy) else self._predecessors.get(message.message_id)
-            if source is not None:
+            # dramatiq only logs an error of middleware, and then acks the message from which the unsent work comes.
+            # Keep that message as a dead letter.
+            if (source := _FINISHING.get()) is not None:
                 source.stuff_exception(source.last_error or error)
                 source.fail()
             raise
@@ -124,7 +140,7 @@ class TrimaranBroker(Broker):
 
     def consume(self, queue_name: str, prefetch: int = 1, timeout: int = 30_000) -> Consumer:
         """Return a consumer that passes on up to `prefetch` messages at a time, and polls for `timeout` ms."""
-        return _Consumer(self.queue(queue_name), prefetch, timeout, self._predecessors)
+        return _Consumer(self.queue(queue_name), prefetch, timeout)
 
     def flush(self, queue_name: str) -> None:
         """Delete all messages of a queue."""
@@ -170,11 +186,8 @@ class _Consumer(Consumer):
     queue.
     """
 
-    def __init__(
-        self, queue: Queue[Any], prefetch: int, timeout: int, predecessors: MutableMapping[str, _Proxy]
-    ) -> None:
+    def __init__(self, queue: Queue[Any], prefetch: int, timeout: int) -> None:
         self._queue = queue
-        self._predecessors = predecessors
         self._prefetch = prefetch
         self._timeout_s = timeout / 1000
         self._wakeup = Event()
@@ -212,8 +225,6 @@ class _Consumer(Consumer):
                 continue
             proxy.receipt = message.receipt
             proxy.result = None
-            if successor := proxy.options.get("pipe_target"):
-                self._predecessors[successor.get("message_id", "")] = proxy
             self._passed[message.receipt] = message
             return proxy  # type: ignore[no-any-return]
         return None
@@ -312,12 +323,22 @@ class TrimaranResults(ResultBackend):
         self._broker = broker
         self._checked_ttls: set[tuple[str, int]] = set()
 
+    def apply_ttls(self, results: Results, queue_names: Collection[str]) -> None:
+        """Internal: make these queues keep the results of their actors for as long as the actors ask."""
+        with suppress(Unavailable):  # The first result tries again.
+            for actor in self._broker.actors.values():
+                if actor.queue_name in queue_names and actor.options.get("store_results", results.store_results):
+                    self._extend_history(actor.queue_name, actor.options.get("result_ttl", results.result_ttl))
+
     def store_result(self, message: Any, result: Any, ttl: int) -> None:
         """Attach the result to the message, to be stored by its ack."""
-        if ttl != DEFAULT_RESULT_TTL and (message.queue_name, ttl) not in self._checked_ttls:
-            with suppress(Unavailable):  # The next result tries again.
-                self._extend_history(self._broker.queue(message.queue_name), ttl)
-                self._checked_ttls.add((message.queue_name, ttl))
+        try:
+            self._extend_history(message.queue_name, ttl)
+        except Unavailable:
+            pass  # The next result tries again.
+        except APIError as refusal:
+            self._checked_ttls.add((message.queue_name, ttl))
+            log.error("%s: %s", message.actor_name, refusal)
         try:
             message.result = to_note(self.encoder.encode(wrap_result(result)))
         except Exception as cause:
@@ -325,14 +346,19 @@ class TrimaranResults(ResultBackend):
             log.error("%s: %s", message.actor_name, error)
             message.result = to_note(self.encoder.encode(wrap_exception(error)))
 
-    def _extend_history(self, queue: Queue[Any], ttl: int) -> None:
+    def _extend_history(self, queue_name: str, ttl: int) -> None:
         """Make a queue keep its results for at least `ttl` milliseconds."""
-        try:
-            if (queue.info()["settings"]["history_ms"] or 1000 * HISTORY_S) < ttl:
+        if ttl == DEFAULT_RESULT_TTL or (queue_name, ttl) in self._checked_ttls:
+            return
+        queue = self._broker._declared(queue_name)
+        if (queue.info()["settings"]["history_ms"] or 1000 * HISTORY_S) < ttl:
+            try:
                 queue.create(history=ttl / 1000)
-        except APIError as error:
-            command = set_command(queue.name, {"history_ms": ttl})
-            log.error("the results of %s expire before their result_ttl. Run `%s`. %s", queue.name, command, error)
+            except AccessDenied as denied:
+                detail = f"the results of {queue.name} would expire before their result_ttl"
+                remedy = f"Lower the result_ttl, or run `{set_command(queue.name, {'history_ms': ttl})}`"
+                raise AccessDenied(denied.status, denied.problem | {"detail": detail, "remedy": remedy}) from None
+        self._checked_ttls.add((queue_name, ttl))
 
     def _has_expired(self, message: Message[Any], acked: str) -> bool:
         """Whether the `result_ttl` of a message has passed. Its queue's history may be longer."""

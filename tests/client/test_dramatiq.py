@@ -13,14 +13,14 @@ import dramatiq
 import pytest
 from dramatiq.common import current_millis
 from dramatiq.errors import QueueJoinTimeout
-from dramatiq.results import ResultFailure, ResultMissing, ResultTimeout
+from dramatiq.results import ResultFailure, ResultMissing, Results, ResultTimeout
 
 from tests.client.odd_values import NOT_FINITE, PLAIN, has_only, values
 from tests.client.pages import open_shop
 from tests.waiting import eventually_blocking
-from trimaran import Queue, Unavailable
+from trimaran import AccessDenied, Full, Queue, Unavailable
 from trimaran.adapters.payloads import from_body, from_note, to_body, to_note
-from trimaran.dramatiq import TrimaranBroker
+from trimaran.dramatiq import TrimaranBroker, TrimaranResults
 from trimaran.testing import InMemoryCluster, TestClient
 
 TIMEOUT_MS = 10_000
@@ -28,8 +28,8 @@ DAY_S = 24 * 3600
 
 
 @contextmanager
-def worker(broker: Any) -> Iterator[dramatiq.Worker]:
-    running = dramatiq.Worker(broker, worker_threads=2, worker_timeout=100)
+def worker(broker: Any, **options: Any) -> Iterator[dramatiq.Worker]:
+    running = dramatiq.Worker(broker, worker_threads=2, worker_timeout=100, **options)
     running.start()
     try:
         yield running
@@ -289,6 +289,39 @@ def test_dramatiq_step_whose_successor_cannot_be_sent_is_a_dead_letter(broker):
     with worker(broker):
         broker.join("default", timeout=TIMEOUT_MS)
     assert [(each["key"], each["state"]) for each in queue.peek()] == [(first.message_id, "dead")]
+
+
+def test_dramatiq_message_whose_callback_cannot_be_sent_is_a_dead_letter(broker):
+    broker.queue("full").create(messages_max=1).send("filler")
+    callback = dramatiq.actor(lambda *_: None, actor_name="callback", queue_name="full")
+
+    @dramatiq.actor
+    def careful():
+        with pytest.raises(Full):
+            callback.send()
+
+    lost, _ = broker.get_actor("greet").send_with_options(args=["Ann"], on_success=callback), careful.send()
+    with worker(broker, queues={"default"}):
+        broker.join("default", timeout=TIMEOUT_MS)
+    assert [(each["key"], each["state"]) for each in broker.queue("default").peek()] == [(lost.message_id, "dead")]
+
+
+@pytest.mark.parametrize("place", ["actor", "middleware"])
+def test_dramatiq_worker_does_not_start_if_its_key_cannot_apply_a_result_ttl(place, tmp_path):
+    week = {"result_ttl": 7 * DAY_S * 1000}
+    (tmp_path / "queues.toml").write_text("[queues.default]")
+    with InMemoryCluster(grants=["consumer:default"], definitions=tmp_path / "queues.toml") as client:
+        broker = TrimaranBroker(client.url, key=client.application_key, middleware=[])
+        results = Results(backend=TrimaranResults(broker), store_results=True, **(week if place != "actor" else {}))
+        broker.add_middleware(results)
+        dramatiq.actor(print, broker=broker, **(week if place == "actor" else {}))
+        dramatiq.actor(len, broker=broker, queue_name="unserved", **week)
+        with pytest.raises(AccessDenied, match="queues set default history="), worker(broker, queues={"default"}):
+            pass
+        client.queue("default").create(history=7 * DAY_S)
+        with worker(broker, queues={"default"}):
+            pass
+        broker.close()
 
 
 @pytest.mark.slow
