@@ -23,6 +23,7 @@ from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.adapters.broker_arguments import message_options, translate_arguments
 from trimaran.adapters.intake import BrokerPrefetcher
 from trimaran.adapters.payloads import HISTORY_S, from_body, not_stored, to_body, to_note
+from trimaran.adapters.taskiq_arguments import CheckingFormatter
 from trimaran.adapters.taskiq_queues import TaskQueues
 from trimaran.adapters.taskiq_results import encode_progress, encode_result
 from trimaran.adapters.versions import warn_if_too_old
@@ -70,6 +71,7 @@ class TrimaranBroker(AsyncBroker):
         **options: Any,
     ) -> None:
         super().__init__()
+        self.formatter = CheckingFormatter(self)
         self._prefetch = options.pop("qos", options.pop("xread_count", None)) or prefetch
         queue_label = options.pop("label_for_routing", "queue_name")
         self._priority_label = options.pop("label_for_priority", "priority")

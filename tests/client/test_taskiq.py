@@ -8,11 +8,14 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
+from uuid import UUID
 
 import pytest
 from taskiq import Context, SimpleRetryMiddleware, TaskiqDepends, TaskiqResult
 from taskiq.api import run_receiver_task
 from taskiq.depends.progress_tracker import ProgressTracker
+from taskiq.exceptions import SendTaskError
+from taskiq.kicker import AsyncKicker
 from taskiq.serializers import PickleSerializer
 
 from tests.client.odd_values import NOT_FINITE, NOT_JSON, PLAIN, has_only, values
@@ -264,3 +267,36 @@ async def test_taskiq_return_type_restores_a_result_unless_it_loses_its_time_zon
     async with worker(broker):
         fixed, local = [await (await sail.kiq(each)).wait_result(POLL_S, timeout=10) for each in (False, True)]
     assert (fixed.return_value, type(local.error)) == (Voyage(text, in_utc), ResultNotStored)
+
+
+@pytest.mark.slow
+async def test_taskiq_argument_arrives_as_it_was_sent_or_the_send_fails(client):
+    broker = TrimaranBroker(client.url)
+
+    @broker.task
+    async def show(value):
+        return repr(value)
+
+    async with worker(broker):
+        for value in values():
+            if has_only(value, PLAIN + NOT_FINITE):
+                assert (await (await show.kiq(value)).wait_result(POLL_S, timeout=30)).return_value == repr(value)
+            else:
+                with pytest.raises(SendTaskError):
+                    await show.kiq(value=value)
+
+
+async def test_taskiq_type_hint_restores_an_argument_unless_it_loses_its_time_zone(client):
+    broker, (text, _, in_utc, in_berlin) = TrimaranBroker(client.url), NOT_JSON
+
+    @broker.task
+    async def sail(voyage: Voyage, log: bytes, *ports: str, size: tuple[int, int]) -> bool:
+        return (voyage, log, ports, size) == (Voyage(text, in_utc), text, (str(UUID(int=1)),), (1, 2))
+
+    async with worker(broker):
+        task = await sail.kiq(Voyage(text, in_utc), text, UUID(int=1), size=(1, 2))
+        assert (await task.wait_result(POLL_S, timeout=10)).return_value is True
+        with pytest.raises(SendTaskError) as refused:
+            await sail.kiq(Voyage(text, in_berlin), text, size=(1, 2))
+        assert "voyage" in str(refused.value.__cause__)
+        await AsyncKicker("known_only_to_the_worker", broker, {"delay": 60}).kiq(in_utc)

@@ -39,9 +39,9 @@ def encode_result(result: TaskiqResult[Any], find_return_type: Callable[[], Any]
     """
     text = _Result.model_construct(**dict(result)).model_dump_json()
     plain = json.loads(text)["return_value"]
-    if not _is_same(result.return_value, plain):
+    if not is_same(result.return_value, plain):
         return_type = find_return_type()
-        if return_type is None or not _is_same(result.return_value, parse_obj_as(return_type, plain)):
+        if return_type is None or not is_same(result.return_value, parse_obj_as(return_type, plain)):
             raise ValueError(
                 f"it would arrive changed, as {plain!r:.200}. A value that JSON lacks needs the task's return type "
                 "hint, and a time must have a fixed offset, such as UTC"
@@ -49,14 +49,14 @@ def encode_result(result: TaskiqResult[Any], find_return_type: Callable[[], Any]
     return text
 
 
-def _is_same(sent: Any, arrived: Any) -> bool:
+def is_same(sent: Any, arrived: Any) -> bool:
     """Compare two values. As in taskiq's arguments, a tuple may become a list, and a model a dictionary."""
     sent = _fields(sent)
     arrived = _fields(arrived)
     if isinstance(sent, dict) and isinstance(arrived, dict):
-        return sent.keys() == arrived.keys() and all(_is_same(sent[key], arrived[key]) for key in sent)
+        return sent.keys() == arrived.keys() and all(is_same(sent[key], arrived[key]) for key in sent)
     if isinstance(sent, list | tuple) and isinstance(arrived, list | tuple):
-        return len(sent) == len(arrived) and all(map(_is_same, sent, arrived))
+        return len(sent) == len(arrived) and all(map(is_same, sent, arrived))
     if isinstance(sent, float) and math.isnan(sent):
         return isinstance(arrived, float) and math.isnan(arrived)
     if isinstance(sent, datetime | time) and has_zone_rules(sent):
