@@ -211,14 +211,16 @@ def test_schedule_that_the_key_cannot_store_stops_the_start_with_a_command(times
     assert warnings() == [warning], "a current schedule causes no warning"
 
 
-def test_schedule_that_the_key_cannot_read_causes_one_warning_with_the_grant(file, warnings):
+def test_schedule_that_the_key_cannot_read_stops_the_start_with_the_grant(file, warnings):
     app, _ = shop()
-    app.task(queue="orders", name="sweep", every=60)(lambda: None)
-    with InMemoryCluster(app, grants=APP_KEY, definitions=file("[queues.orders]")) as client:
-        client.run_until_idle()
-        key_id = client.application_key.partition(":")[0]
+    with InMemoryCluster(app, worker=False, grants=APP_KEY, definitions=file("[queues.orders]")) as client:
+        app.task(queue="orders", name="sweep", every=60)(lambda: None)
+        command = f"keys set {client.application_key.partition(':')[0]} --add-grant viewer:schedules/orders-sweep"
+        with pytest.raises(AccessDenied, match=command):
+            in_background(asyncio.wait_for(Worker(app).run(), 5))
+        in_background(sync_schedules(app, app.client.core, ["other"]))
     (warning,) = warnings()
-    assert f"trimaran keys set {key_id} --add-grant viewer:schedules/orders-sweep" in warning
+    assert command in warning
 
 
 def large_shop():

@@ -33,24 +33,22 @@ log = logging.getLogger("trimaran")
 async def sync_schedules(app: App, client: BaseClient, chosen: Sequence[str] = ()) -> None:
     """Create or update the schedules of periodic tasks.
 
-    Raises `DeclarationNotApplied` if a schedule is missing or outdated, and the access key may not change it. For a
-    worker that serves only the `chosen` queues, the schedules of other queues cause a warning instead.
+    Raises `DeclarationNotApplied` if the access key may not read a schedule, or may not store a missing or outdated
+    one. For a worker that serves only the `chosen` queues, the schedules of other queues cause a warning instead.
     """
     for name, schedule in named_schedules(app).items():
         request = await _request(client, schedule)
+        stored = None
         try:
             stored = await _read(client, name)
-        except AccessDenied as refusal:
-            cause = f"this access key cannot read it. {refusal.remedy}"
-            warn_once(
-                app, f"schedule {name} may be missing or outdated: {cause}. To store it, {_remedy(name, request)}"
-            )
-            continue
-        try:
             await _store(client, name, request, stored)
         except (AccessDenied, Full) as refusal:
-            detail = f"schedule {name} is {'outdated' if stored else 'missing'}"
             remedy = f"To store it, {_remedy(name, request)}"
+            if stored is None:
+                detail = f"schedule {name} may be missing or outdated, and this access key cannot read it"
+                remedy = f"{refusal.remedy}. {remedy}"
+            else:
+                detail = f"schedule {name} is {'outdated' if stored else 'missing'}"
             # `Full` must not stop a worker from starting, because workers free space by consuming messages.
             if isinstance(refusal, AccessDenied) and (not chosen or schedule.task.queue in chosen):
                 raise DeclarationNotApplied.after(refusal, detail, remedy) from None
