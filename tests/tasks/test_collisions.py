@@ -51,6 +51,16 @@ async def test_unique_key_finds_a_waiting_job_of_its_task_that_has_the_plain_key
         assert (await enqueue(charge)).id > shipped.id
 
 
+@pytest.mark.parametrize("in_batch", [False, True])
+async def test_unique_key_does_not_stand_for_another_tasks_job_whose_plain_key_looks_like_it(in_batch):
+    app = App()
+    render = named(app, "render").using(key="7", unique=True)
+    async with InMemoryCluster(app, worker=False):
+        await named(app, "notify").using(key="render:7").aenqueue()
+        with pytest.raises(ValueError, match="notify"):
+            await (app.aenqueue_batch([render.bind()]) if in_batch else render.aenqueue())
+
+
 async def test_idempotency_key_of_another_task_is_refused():
     app = App()
     charge, ship = (named(app, name).using(idempotency_key="order 7") for name in ("charge", "ship"))

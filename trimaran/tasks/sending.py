@@ -14,12 +14,12 @@ from trimaran.client.codec import Unlabelled
 from trimaran.client.errors import NotFound, Unavailable
 from trimaran.client.options import Options, encode_options
 from trimaran.client.queues import AsyncQueue
-from trimaran.client.sent import message_ids
+from trimaran.client.sent import Duplicate, message_ids
 from trimaran.client.tracing import TRACE_ATTRIBUTES
 from trimaran.tasks.middleware import Call
 from trimaran.tasks.signature import CallBody, write_body
 from trimaran.tasks.task import BoundTask, Task, TaskOptions
-from trimaran.tasks.unique import DEDUP_ID_BYTES_MAX, KEY_BYTES_MAX, has_unscoped_job, scoped
+from trimaran.tasks.unique import DEDUP_ID_BYTES_MAX, KEY_BYTES_MAX, check_key_is_free, has_unscoped_job, scoped
 
 T = TypeVar("T")
 BATCH_CALLS_MAX = 1000
@@ -75,6 +75,8 @@ async def send_call(
         except NotFound:
             await app.create_queue(queue)
             ids.append(await queue.send(body, idempotency_key=idempotency_key, **message_options))
+        if call_body.key and isinstance(ids[-1], Duplicate):
+            await check_key_is_free(client, queue.name, task.name, call_body.key)
         return ids[-1]
 
     await app.apply_middleware(call, lambda: within_timeout(app, send()))
@@ -131,9 +133,13 @@ async def send_batch(
 
 
 async def _use_unscoped_keys(client: BaseClient, calls: Sequence[EncodedCall]) -> None:
-    """Make each unique call a duplicate of the job that `has_unscoped_job` finds for it."""
+    """Make each unique call a duplicate of the job that `has_unscoped_job` finds for it.
+
+    A batch is atomic, so its keys are checked before it is sent.
+    """
     for start in range(0, len(calls), LOOKUPS_MAX):
         part = calls[start : start + LOOKUPS_MAX]
+        await asyncio.gather(*(check_key_is_free(client, queue, body.task, body.key) for queue, body, _ in part))
         found = await asyncio.gather(*(has_unscoped_job(client, queue, body.task, body.key) for queue, body, _ in part))
         for call in compress(part, found):
             call.options["key"] = call.body.key

@@ -29,8 +29,23 @@ def shorten(text: str, bytes_max: int) -> str:
 
 async def has_unscoped_job(client: BaseClient, queue: str, task: str, key: str) -> bool:
     """Whether a job of `task` is waiting or running under `key` itself, as one that was enqueued without `unique`."""
-    if len(key.encode()) <= KEY_BYTES_MAX:
-        with suppress(NotFound, AccessDenied):
-            state = await observe(client, queue, key)
-            return state.status in PENDING and await stored_task(client, state.queue, state.id) == task
-    return False
+    return len(key.encode()) <= KEY_BYTES_MAX and await _pending_task(client, queue, key) == task
+
+
+async def check_key_is_free(client: BaseClient, queue: str, task: str, key: str) -> None:
+    """Raise `ValueError` if a job of another task has a plain key that equals this unique key in its stored form."""
+    stored = scoped(task, key, KEY_BYTES_MAX)
+    if (other := await _pending_task(client, queue, stored)) not in ("", task):
+        raise ValueError(
+            f"task {task} cannot be enqueued with the unique key {key!r}, because a job of task {other} has the key "
+            f"{stored!r}. Give the jobs of {other} keys that do not begin with the name of another task"
+        )
+
+
+async def _pending_task(client: BaseClient, queue: str, key: str) -> str:
+    """Return the task of the job that is waiting or running under a message key, or ""."""
+    with suppress(NotFound, AccessDenied):
+        state = await observe(client, queue, key)
+        if state.status in PENDING:
+            return await stored_task(client, state.queue, state.id)
+    return ""
