@@ -5,7 +5,7 @@ import json
 import os
 import signal
 import sys
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 
 import psycopg
 import pytest
@@ -308,3 +308,20 @@ async def test_outbox_needs_only_the_privileges_that_the_manual_names(shop, clie
         Outbox(application).send("orders", "sloop")
     engine.dispose()
     assert await Relay(shop.engine.url.set(username="relay"), client.url).drain() == 1
+
+
+@pytest.mark.parametrize(
+    ("driver", "options", "refused"),
+    [
+        ("asyncpg", {}, ""),
+        ("psycopg", {}, ""),
+        ("asyncpg", {"connect_args": {"statement_cache_size": 0}}, ""),
+        ("asyncpg", {"connect_args": {"server_settings": {"search_path": "tenant"}}}, "server_settings"),
+        ("psycopg", {"connect_args": {"sslmode": "verify-full"}}, "sslmode"),
+        ("asyncpg", {"async_creator": asyncio.Future}, "creator"),
+    ],
+)
+async def test_outbox_relay_refuses_an_async_engine_whose_arguments_it_cannot_apply(driver, options, refused):
+    engine = create_async_engine(f"postgresql+{driver}://shop@127.0.0.1:1/shop", **options)
+    with pytest.raises(ValueError, match=refused) if refused else nullcontext():
+        open_database(engine).close()

@@ -9,7 +9,7 @@ from importlib import import_module
 from typing import Any
 
 from sqlalchemy import URL, Connection, Engine, NullPool, create_engine, event, make_url
-from sqlalchemy.exc import ArgumentError, SQLAlchemyError
+from sqlalchemy.exc import ArgumentError, MissingGreenlet, SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
 from trimaran.outbox.connection import OwnConnection, last_rows, libpq_defaults, skip_to_last_result
@@ -17,6 +17,8 @@ from trimaran.outbox.database import Database, check_dialect, database_error, wi
 
 HOW_TO_CREATE = "add outbox_table(metadata) to your models and migrate, or check the database's URL"
 ASYNCPG_ONLY = ("prepared_statement_cache_size", "statement_cache_size", "command_timeout", "timeout", "direct_tls")
+TUNING = (*ASYNCPG_ONLY, "prepared_statement_name_func", "prepare_threshold", "connect_timeout", "application_name")
+"""Connection arguments that change neither which outbox a connection reaches, nor how it is secured."""
 
 
 def open_sqlalchemy(given: object, *, read_only: bool) -> Database:
@@ -24,6 +26,7 @@ def open_sqlalchemy(given: object, *, read_only: bool) -> Database:
     if isinstance(given, Connection | AsyncConnection):
         return SharedConnection(given)
     if isinstance(given, AsyncEngine) or (isinstance(given, Engine) and given.dialect.is_async):
+        _check_url_suffices(given.sync_engine if isinstance(given, AsyncEngine) else given)
         given = given.url
     if isinstance(given, str | URL):
         engine = _create_engine(given, read_only=read_only)
@@ -31,6 +34,31 @@ def open_sqlalchemy(given: object, *, read_only: bool) -> Database:
     if not isinstance(given, Engine):
         raise ValueError(f"the relay needs a database URL or an engine, not {type(given).__name__}")
     return EngineDatabase(given, read_only=read_only)
+
+
+def _check_url_suffices(engine: Engine) -> None:
+    """Raise `ValueError` if an asynchronous engine connects to PostgreSQL otherwise than its URL says."""
+    if engine.dialect.name != "postgresql":
+        return
+    used: dict[str, Any] = {}
+
+    def record(_dialect: Any, _record: Any, _arguments: Any, options: dict[str, Any]) -> None:
+        used.update(options)
+        raise InterruptedError  # SQLAlchemy shows `connect_args` only to a connection that is about to be opened.
+
+    event.listen(engine, "do_connect", record)
+    try:
+        with suppress(InterruptedError, MissingGreenlet):
+            engine.pool.recreate().connect()
+    finally:
+        event.remove(engine, "do_connect", record)
+    in_url = engine.dialect.create_connect_args(engine.url)[1]
+    lost = [name for name, value in used.items() if name not in TUNING and in_url.get(name) != value]
+    if lost or not used:
+        raise ValueError(
+            f"the relay connects with a blocking driver, so it cannot apply the {', '.join(lost) or 'creator'} of an "
+            "asynchronous engine: give it a URL with those settings, or a synchronous engine"
+        )
 
 
 class EngineDatabase(OwnConnection):
