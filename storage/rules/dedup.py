@@ -43,10 +43,15 @@ def default_window_ms(work: UnitOfWork) -> int:
 
 
 def parts_of(
-    work: UnitOfWork, queue: Queue, batches: list[Batch], block: ParsedBlock, known_ms: int
+    work: UnitOfWork, queue: Queue, batches: list[Batch], block: ParsedBlock, known_ms: int, topic: str
 ) -> Iterable[BatchPart]:
-    """Split batches into new messages and duplicates. A message with a dedup id or a key is a separate part."""
+    """Split batches into new messages and duplicates. A message with a dedup id or a key is a separate part.
+
+    `topic` is empty for a direct send. Publishers choose their ids without regard to other topics, so each topic has
+    its own ids, unless the queue's settings ask for deduplication.
+    """
     settings = queue.settings
+    is_per_topic = topic and not settings.dedup_window_ms and settings.dedup_by == "id" and default_window_ms(work)
     fresh: dict[bytes, int] = {}
     keyed: dict[str, int] = {}
     """For each key, the position of the last new message that has it."""
@@ -64,6 +69,8 @@ def parts_of(
             continue
         for position in range(first, end):
             dedup = _dedup_id(queue, options, block, position) if has_id else b""
+            if has_id and is_per_topic:
+                dedup = blake2b(dedup + topic.encode(), digest_size=16).digest()
             original = fresh.get(dedup)
             known = _find(work, queue, dedup, known_ms) if has_id and original is None else None
             if has_id and by_content and original is None and known is None and _has_format_2_records(work):

@@ -109,7 +109,7 @@ def place(
         refused = _refusal(queue, batches)
         if refused is not None:
             return refused
-        parts = list(dedup.parts_of(work, queue, batches, block, window_ms))
+        parts = list(dedup.parts_of(work, queue, batches, block, window_ms, "" if source is None else source.topic))
     refused = ensure_capacity(work, queue, parts, block.sizes)
     if refused is not None:
         return refused

@@ -81,6 +81,19 @@ def test_dedup_of_a_fifo_topic_is_not_repeated_by_a_queue_without_a_window(life)
     assert life.bodies("q") == [b"a", b"b"]
 
 
+@pytest.mark.parametrize(
+    ("settings", "stored"), [({}, [b"a", b"b", b"direct"]), ({"dedup_window_ms": MINUTE_MS}, [b"a"])]
+)
+def test_dedup_ids_of_different_topics_are_compared_only_in_a_queue_with_a_window(life, settings, stored):
+    life.queue("q", **settings)
+    for topic in "abab":
+        life.add(1, PutTopic(topic))
+        life.add(1, PutSubscription(topic, "s", "q"))
+        life.publish(Publish(topic, 1, runs=[Run(1, Options(dedup_id="x"))]), [(topic.encode(), b"")])
+    life.send("q", b"direct", dedup_id="x")
+    assert life.bodies("q") == stored
+
+
 def test_dedup_max_forgets_only_ids_older_than_five_minutes(life):
     life.queue("q", dedup_window_ms=60 * MINUTE_MS, dedup_max=2)
     for name in "abca":

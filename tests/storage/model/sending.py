@@ -25,6 +25,8 @@ FIVE_MINUTES_MS = 300_000
 class Sending:
     def __init__(self, naive: Naive) -> None:
         self._naive = naive
+        self.topic = ""
+        """The topic whose messages are being added."""
 
     def send(self, queue: Queue, operation: Send, bodies: list[Body], is_deduplicated: bool = False) -> Outcome:
         options = [run.options for run in operation.runs for _ in range(run.count)] or [Options()] * operation.count
@@ -68,7 +70,9 @@ class Sending:
         return Sent(first_id, queue.next_id - first_id, self._naive.now_ms, runs if duplicates else [])
 
     def dedup(self, queue: Queue, option: Options, content: Body) -> tuple[str, str] | None:
-        return dedup_of(queue, option, content) if queue.dedup_window_ms else None
+        dedup = dedup_of(queue, option, content) if queue.dedup_window_ms else None
+        is_default = self._naive.level >= 13 and not queue.settings.dedup_window_ms and queue.settings.dedup_by == "id"
+        return (f"{dedup[0]} of {self.topic}", dedup[1]) if dedup and self.topic and is_default else dedup
 
     def originals(self, queue: Queue, options: list[Options], bodies: list[Body]) -> list[tuple[int, int] | None]:
         """Return None for each new message, and (original's id, send time) for each duplicate.

@@ -230,7 +230,9 @@ class Topics:
             window_ms = TOPIC_DEDUP_MS if self.model.level < 8 else 0
         first_id = queue.next_id
         send = Send("", len(mine), [Run(1, params) for params in wanted], [], window_ms)
+        self.model.sending.topic = next(name for name, each in self.known.items() if each is topic)
         outcome = self.model.sending.send(queue, send, [form[position] for position in mine], topic.fifo)
+        self.model.sending.topic = ""
         if isinstance(outcome, Refused):
             return msgspec.structs.replace(
                 outcome, position=0 if outcome.code == refusals.QUEUE_FULL else mine[outcome.position]
