@@ -10,6 +10,7 @@ from urllib.parse import quote, unquote
 
 from trimaran.cli.terminal.ca import ca_file, tls_context
 from trimaran.cli.terminal.output import CommandError, Exit, UsageError, printable
+from trimaran.cli.terminal.prompt import confirm
 from trimaran.cli.terminal.saved_key import credentials, missing_key_remedy
 from trimaran.cli.terminal.similar_names import locate, queue_outside_path, similar_name
 from trimaran.client import errors
@@ -138,21 +139,48 @@ class Client:
         self.urls = self._nodes.urls
 
     @overload
-    def request(self, method: str, path: str, content: Any = None, *, only_new: bool = False) -> object: ...
+    def request(
+        self, method: str, path: str, content: Any = None, *, only_new: bool = False, yes: bool = False
+    ) -> object: ...
 
     @overload
     def request(
-        self, method: str, path: str, content: Any = None, *, returns: type[_R], only_new: bool = False
+        self,
+        method: str,
+        path: str,
+        content: Any = None,
+        *,
+        returns: type[_R],
+        only_new: bool = False,
+        yes: bool = False,
     ) -> _R: ...
 
     def request(
-        self, method: str, path: str, content: Any = None, *, returns: type = object, only_new: bool = False
+        self,
+        method: str,
+        path: str,
+        content: Any = None,
+        *,
+        returns: type = object,
+        only_new: bool = False,
+        yes: bool = False,
     ) -> object:
-        """Send a request and return the decoded response. Raises `Refused` and `Unavailable`.
+        """Send a request and return the decoded response. Raises `Refused`, `Unavailable` and the errors of `confirm`.
 
         `returns` is the response's type in `trimaran.api.responses`, without which mypy lets no field be read. With
-        `only_new`, the request fails instead of replacing an existing resource.
+        `only_new`, the request fails instead of replacing an existing resource. If the node demands a confirmation, the
+        user is asked for it, unless `yes` is set.
         """
+        try:
+            return self._send(method, path, content, only_new=only_new)
+        except Refused as refused:
+            if refused.slug != "confirmation-required":
+                raise
+            consequence = printable(refused.problem["detail"])
+        confirm(consequence, yes=yes)
+        return self._send(method, f"{path}{'&' if '?' in path else '?'}confirm=true", content, only_new=only_new)
+
+    def _send(self, method: str, path: str, content: Any, *, only_new: bool) -> object:
         with self._command_errors(path, method, content):
             return in_background(
                 self._nodes.request(method, path, content, only_new=only_new, response_timeout_s=RESPONSE_TIMEOUT_S)
