@@ -228,7 +228,7 @@ groups:
       code!~"issuer-(unreachable|unknown)|issuers-differ",
       code!~"certificate|wrong-seal-key|seal-keys-differ|storage-key-missing|seal-key-unreadable|tls-files-unusable|encryption-behind"})
       unless on (job, namespace, code) (
-      trimaran_problems{code=~"no-leader|.*-majority|node-(silent|unfit|behind)|shard-.*-(unavailable|replica)"} and on (job, namespace)
+      trimaran_problems{code=~"no-leader|.*-majority|node-(silent|unfit|behind)|shard-.*-(unavailable|replica)|queues-unknown"} and on (job, namespace)
       ALERTS{alertname=~"Trimaran(NoLeader|ShardUnavailable|NodeDown|BareMajority|NodesApart|PeerBehind)"}
       or trimaran_problems{code=~"node-unfit|shard-.*-replica"} and on (job, namespace) ALERTS{alertname=~"Trimaran(LittleRoom|Damaged)"}
       or trimaran_problems{code="states-differ"} and on (job, namespace) ALERTS{alertname="TrimaranDamaged"}

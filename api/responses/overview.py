@@ -15,7 +15,6 @@ class ProblemFoundOut(TypedDict):
     queue: NotRequired[str]
     message_id: NotRequired[int]
     schedule: NotRequired[str]
-    strict_only: NotRequired[bool]
 
 
 class ProblemsOut(TypedDict):

@@ -37,7 +37,6 @@ class Finding(msgspec.Struct, frozen=True):
     """When the problem started, by this node's clock; 0 if unknown."""
     message_id: int = 0
     schedule: str = ""
-    strict_only: bool = False
 
 
 def finding(code: str, what: str, /, *, since_ms: int = 0, **facts: Any) -> Finding:

@@ -24,7 +24,6 @@ class Case(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     remedy: str = ""
     command: str | None = None
     severity: Severity | None = None
-    strict_only: bool = False
 
 
 class Entry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -38,7 +37,6 @@ class Entry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     when: dict[str, Case] = {}
     also: dict[str, str] = {}
     then: str = ""
-    strict_only: bool = False
     alerts: list[str] = []
 
 
@@ -48,7 +46,6 @@ class Advice(NamedTuple):
     severity: Severity
     remedy: str
     command: str
-    strict_only: bool
 
 
 def parse(text: str) -> dict[str, Entry]:
@@ -111,7 +108,6 @@ def template(code: str, facts: Mapping[str, object], *, is_included: bool = Fals
         next((case.severity for case in cases if case.severity), entry.severity),
         _PLACEHOLDER.sub(include, " ".join(steps if is_included else [*steps, entry.then])),
         next((case.command for case in cases if case.command is not None), entry.command),
-        entry.strict_only or any(case.strict_only for case in cases),
     )
 
 

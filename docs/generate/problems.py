@@ -1,12 +1,12 @@
 """problems.md: every problem code, from the catalogue."""
 
-from docs.generate.markup import codes, inline, prose, table
+from docs.generate.markup import inline, prose, table
 from trimaran.cluster.problems.catalogue import CATALOGUE, fill, template
 
 _SEVERITIES = {
     "critical": "Some clients are not being served, or a node would not survive a restart.",
     "warning": "Another failure, or a few hours, could make the problem critical.",
-    "note": "The problem is reported for information.",
+    "note": "The problem is reported for information, and does not make `doctor` exit with 1.",
 }
 
 
@@ -19,9 +19,6 @@ def blocks() -> list[str]:
             `/readyz?verbose=1` and the console has a severity, and a code that scripts can match. An `N` in a code is
             the number of a shard. The tables give the usual remedy. `doctor` gives the one for your case, with the
             names filled in."""),
-        prose(f"""These warnings may be intended, so they make `doctor` exit with 1 only if you add `--strict`:
-            {codes(code for code, entry in entries.items() if entry.strict_only)}. The same holds for `queue-waits` if
-            its cause is `push-slowed`."""),
     ]
     for severity, meaning in _SEVERITIES.items():
         rows = [_row(code) for code, entry in sorted(entries.items()) if entry.severity == severity]

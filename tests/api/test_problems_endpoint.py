@@ -10,7 +10,6 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from msgspec import UNSET
 
 from tests.api.fake_client import START_MS, Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
@@ -83,14 +82,14 @@ async def test_queue_problems_are_found(queues: list[QueueInfo], value: list[tup
 @pytest.mark.parametrize(
     ("health", "expected"),
     [
-        (Health("failing", "502"), [("push-failing", UNSET)]),
-        (Health("active", SLOWED), [("queue-waits", True), ("push-slowed", UNSET)]),
+        (Health("failing", "502"), ["push-failing"]),
+        (Health("active", SLOWED), ["queue-waits", "push-slowed"]),
     ],
 )
-def test_backlog_of_a_push_target_is_reported_once(health: Health, expected: list[tuple[str, object]]) -> None:
+def test_backlog_of_a_push_target_is_reported_once(health: Health, expected: list[str]) -> None:
     target = SimpleNamespace(queue="a", health=health)
     found = problems.problems_of(Queues([queue("a", ready=3, oldest_ms=1)]), "a", NOW_MS, StuckWork(), [target])
-    assert [(each.code, each.strict_only) for each in map(problems.problem_out, found)] == expected
+    assert [each.code for each in found] == expected
     assert "push target" in found[0].what
 
 
@@ -180,7 +179,7 @@ async def test_problems_are_reported_without_a_leader_or_a_replica(monkeypatch: 
 
         monkeypatch.setattr(node.client, "read_local", silent)
         (value,) = (await ask(node, "GET", "/v1/problems"))["problems"]
-        assert value["code"] == "queues-unknown"
+        assert (value["code"], value["severity"]) == ("queues-unknown", "warning")
         monkeypatch.setattr(node.client, "metrics", silent)
         async with node.http.get("/metrics") as scraped:
             assert 'trimaran_problems{code="queues-unknown"' in await scraped.text()

@@ -141,7 +141,7 @@ def test_dead_letter_that_was_inspected_and_handed_back_is_not_overdue(stage):
     assert codes(stage) == {"dead-letters"}
 
 
-def test_overdue_message_fails_only_a_strict_doctor_and_its_advice_silences_every_view(stage):
+def test_overdue_message_fails_doctor_and_its_advice_silences_every_view(stage):
     url = stage.client.url
     queue = stage.client.queue("q").create()
     queue.send("job")
@@ -152,11 +152,11 @@ def test_overdue_message_fails_only_a_strict_doctor_and_its_advice_silences_ever
         with urllib.request.urlopen(f"{url}/console/queues/q") as page:
             return [b"is overdue" in page.read(), 'code="message-overdue"' in stage.scrape()]
 
-    assert [run(["doctor", "--url", url, *flags]) for flags in ([], ["--strict"])] == [0, 1]
+    assert run(["doctor", "--url", url]) == 1
     assert is_shown() == [True, True]
     assert "age_warning" in stage.problems()["q", "message-overdue"]["remedy"]
     assert run(["queues", "set", "q", "age_warning=12h", "--url", url]) == 0
-    assert run(["doctor", "--strict", "--url", url]) == 0
+    assert run(["doctor", "--url", url]) == 0
     assert is_shown() == [False, False]
 
 

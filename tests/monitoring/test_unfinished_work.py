@@ -21,7 +21,7 @@ def stage():
         yield opened
 
 
-def test_hung_task_fails_only_a_strict_doctor_until_it_is_intended_or_ends(stage):
+def test_hung_task_fails_doctor_until_it_is_intended_or_ends(stage):
     incidents.hung_periodic_task(stage)
     stage.advance(10 * MINUTE)
     assert not stage.problems()
@@ -29,7 +29,7 @@ def test_hung_task_fails_only_a_strict_doctor_until_it_is_intended_or_ends(stage
     assert stage.problems().keys() == {("billing", "lease-old"), ("billing", "schedule-skipping")}
     assert "trimaran_schedule_failing{" not in stage.scrape()
     url = stage.client.url
-    assert [run(["doctor", "--url", url, *flags]) for flags in ([], ["--strict"])] == [0, 1]
+    assert run(["doctor", "--url", url]) == 1
     with urllib.request.urlopen(f"{url}/console/schedules") as response:
         assert b">message " in response.read()
     assert run(["queues", "set", "billing", "lease_warning_ms=1h", "--url", url]) == 0

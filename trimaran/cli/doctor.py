@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Annotated
-
-from cyclopts import Parameter
+import time
 
 from trimaran.api.responses import ProblemsOut
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import Exit, print_line, printable
 from trimaran.cli.terminal.runner import Result, runner
 
-Strict = Annotated[bool, Parameter(help="Also exit with 1 for unfinished or lost work that may be intended.")]
+CHECK_WAIT_S = 15.0
+"""How long the command waits for a node that is still checking its queues, which takes seconds if it has thousands."""
+POLL_S = 0.5
 
 
 @runner
-def doctor(client: Client, *, strict: Strict = False) -> Result:
+def doctor(client: Client) -> Result:
     """List problems of the cluster and its queues, most severe first, with remedies.
 
     ```
@@ -23,13 +23,16 @@ def doctor(client: Client, *, strict: Strict = False) -> Result:
     trimaran doctor --json | jq -r '.problems[].code'
     ```
 
-    The exit code is 1 if any problem has a higher severity than "note". Some warnings, such as an old lease or an
-    overdue message, report a situation that may be intended. These warnings cause exit code 1 only with --strict.
+    The exit code is 0 only if the node has checked the cluster and its queues, and has found nothing but notes.
     """
-    response = client.request("GET", "/v1/problems", returns=ProblemsOut)
-    counted = [problem for problem in response["problems"] if strict or not problem.get("strict_only")]
-    has_failed = any(problem["severity"] != "note" for problem in counted)
-    return Result(response, lambda: _print_problems(response), code=Exit.FAILED if has_failed else Exit.DONE)
+    deadline = time.monotonic() + CHECK_WAIT_S
+    while True:
+        response = client.request("GET", "/v1/problems", returns=ProblemsOut)
+        failures = {problem["code"] for problem in response["problems"] if problem["severity"] != "note"}
+        if failures != {"queues-unknown"} or time.monotonic() >= deadline:
+            break
+        time.sleep(POLL_S)
+    return Result(response, lambda: _print_problems(response), code=Exit.FAILED if failures else Exit.DONE)
 
 
 def _print_problems(response: ProblemsOut) -> None:

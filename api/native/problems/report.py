@@ -67,10 +67,6 @@ class ProblemFoundOut(msgspec.Struct, kw_only=True):
     queue: str | UnsetType = UNSET
     message_id: Id | UnsetType = UNSET
     schedule: str | UnsetType = UNSET
-    strict_only: (
-        Annotated[bool, describe("The condition may be intended, so it fails only `trimaran doctor --strict`.")]
-        | UnsetType
-    ) = UNSET
 
 
 class ProblemsOut(msgspec.Struct):
@@ -317,7 +313,6 @@ def problem_out(found: Finding) -> ProblemFoundOut:
         queue=found.queue or UNSET,
         message_id=found.message_id or UNSET,
         schedule=found.schedule or UNSET,
-        strict_only=found.strict_only or UNSET,
     )
 
 
