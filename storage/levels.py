@@ -136,6 +136,8 @@ SCHEDULE_DEDUP_LEVEL = 13
 """Each run of a schedule has its own dedup id, and a duplicate counts as skipped (`storage.rules.schedules`)."""
 SELECTIVE_REDRIVE_LEVEL = 13
 """A redrive can leave ordinary messages alone, and count the messages that it skips (`storage.rules.redrive`)."""
+BULK_CHANGES_LEVEL = 13
+"""A bulk change has a boundary in time, and each of its parts is one operation (`storage.operations.bulk`)."""
 DEFAULT_DEDUP_LEVEL = 13
 """A queue without a window remembers dedup ids for five minutes, and no queue forgets one sooner to make room."""
 

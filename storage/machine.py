@@ -35,6 +35,7 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.levels import SENDERS_LEVEL, STORED_REFUSALS_LEVEL
 from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey
 from trimaran.storage.operations.backup import ForgetBackups, MarkRestored, RecordBackup, ResumeCluster
+from trimaran.storage.operations.bulk import ChangeInBulk
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import (
     AnyOperation,
@@ -100,6 +101,7 @@ from trimaran.storage.rules import (
     topics,
 )
 from trimaran.storage.rules.batches import EntryBlock
+from trimaran.storage.rules.bulk import change_in_bulk
 from trimaran.storage.rules.filter_indexes import step_indexing
 from trimaran.storage.rules.owners import set_owner
 from trimaran.storage.rules.publish import publish
@@ -308,6 +310,8 @@ def _dispatch_management(work: UnitOfWork, operation: Management) -> Outcome:
         return push_targets.apply(work, operation)
     if isinstance(operation, RetryNow):
         return retry_now(work, operation)
+    if isinstance(operation, ChangeInBulk):
+        return change_in_bulk(work, operation, _dispatch_management)
     if isinstance(operation, SetOwner):
         return set_owner(work, operation)
     return access_keys.apply(work, operation)

@@ -93,6 +93,7 @@ async def post(visit: Visit) -> web.Response:
     if form.get("do") == "start":
         rate = form.get("rate", "")
         limit: dict[str, Any] = {"rate": {"messages": int(rate)}} if rate.isdecimal() and len(rate) < 8 else {}
+        limit["as_of"] = form.get("as_of") or None
         if not form.get("beyond"):
             limit["last_id"] = read_number(form, "last_id")
         await visit.call("POST", path, _filter(form, _reason(form)) | limit)

@@ -36,6 +36,7 @@ class Progress:
 
     last_id: int | None = None
     cursor: str | None = None
+    as_of: str | None = None
     messages: Counter[str] = field(default_factory=Counter)
     failed: Counter[str] = field(default_factory=Counter)
     is_complete: bool = False
@@ -55,9 +56,11 @@ async def confirm(visit: Visit, action: str) -> web.Response:
 async def perform(visit: Visit, action: str) -> web.Response:
     """Start or continue retrying or deleting the matching messages, after the user has confirmed.
 
-    Messages that were sent after the confirmation page was shown are left alone.
+    Messages that have begun to match since the confirmation page was shown are left alone.
     """
-    progress = Progress(read_number(visit.form, "last_id"), visit.form.get("cursor") or None)
+    progress = Progress(
+        read_number(visit.form, "last_id"), visit.form.get("cursor") or None, visit.form.get("as_of") or None
+    )
     filters = _filters(visit.form)
     error = await _change(visit, action, filters, progress)
     return await _render(visit, action, filters, progress, earlier=read_number(visit.form, "earlier"), error=error)
@@ -93,7 +96,7 @@ def _filters(given: Mapping[str, str]) -> dict[str, Any]:
 
     An empty `task` is kept, because it selects the messages without a task. The same holds for `reason_type`.
     """
-    return {name: given[name] for name in _FILTERS if name in given and (given[name] or name != "state")}
+    return {name: given[name] for name in _FILTERS if name in given} | {"state": given.get("state") or "all"}
 
 
 async def _call_repeatedly(
@@ -102,12 +105,13 @@ async def _call_repeatedly(
     path = path_of(visit.path_params["queue"], f"{action}-matching")
     deadline_s = time.monotonic() + duration_s
     while True:
-        position = {"last_id": progress.last_id, "cursor": progress.cursor}
+        position = {"last_id": progress.last_id, "cursor": progress.cursor, "as_of": progress.as_of}
         part = await visit.call("POST", path, params | position, returns=MatchingOut, part=progress.cursor or "")
         progress.messages.update(part["messages"])
         progress.failed.update(part["failed"])
         progress.last_id = part["last_id"]
         progress.cursor = part["cursor"]
+        progress.as_of = part.get("as_of")
         progress.is_complete = part["cursor"] is None
         if progress.is_complete or time.monotonic() >= deadline_s:
             return

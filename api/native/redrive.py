@@ -29,11 +29,13 @@ from trimaran.api.http.request import (
     respond,
 )
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.bulk import AsOfIn, AsOfOut, format_boundary, parse_boundary, read_boundary
 from trimaran.api.native.filters import read_filter
 from trimaran.api.openapi.examples import AT, Example
 from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, Route, Section, in_query
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.operations import refusals
+from trimaran.storage.operations.bulk import Boundary
 from trimaran.storage.operations.redrive import (
     CancelRedrive,
     DeadLetterGroup,
@@ -73,7 +75,7 @@ _Dead = Annotated[
 _LastId = Annotated[
     int,
     msgspec.Meta(ge=0, le=MESSAGE_ID_MAX),
-    describe("The highest id to move. Use the `after` of a dry run to exclude messages that arrived since."),
+    describe("The highest id to move. Use the `after` of an incomplete dry run to move only what it has scanned."),
 ]
 _Skipped = Annotated[
     Count,
@@ -107,6 +109,7 @@ class RedriveIn(UndoIn):
     filter: DeadFilterIn | None = None
     dry_run: Annotated[bool, describe("Count the messages that would be moved, and move nothing.")] = False
     after: Annotated[int, describe("Continue an incomplete dry run after this id.", minimum=0)] = 0
+    as_of: AsOfIn | None = None
     last_id: _LastId | None = None
     include_ready: Annotated[bool, describe("With `to`: also move ready messages that are not dead letters.")] = False
 
@@ -166,6 +169,7 @@ class PreviewOut(msgspec.Struct):
     complete: bool
     after: Count
     skipped: _Skipped | UnsetType = UNSET
+    as_of: AsOfOut | UnsetType = UNSET
 
 
 class DeadGroupOut(msgspec.Struct):
@@ -285,6 +289,7 @@ async def start_redrive(request: web.Request) -> web.Response:
     selection: Selection = "with_ready" if params.include_ready else "dead_letters"
     wanted = _filter(request, params.filter)
     rate = _checked_rate(params.rate)
+    boundary = parse_boundary(params.as_of, "$.as_of")
     if params.dry_run:
         note_no_change(request)
         if params.last_id is not None:
@@ -293,17 +298,23 @@ async def start_redrive(request: web.Request) -> web.Response:
             raise invalid(
                 "$.after", f"from 0 to {MESSAGE_ID_MAX} is allowed", "Use the value from the previous response."
             )
-        return await _preview(
-            request, PreviewRedrive(queue, params.to or "", wanted, params.after, selection=selection)
-        )
+        preview = PreviewRedrive(queue, params.to or "", wanted, params.after, selection=selection)
+        return await _preview(request, preview, boundary or await read_boundary(request))
     if params.after:
         raise invalid("$.after", "is only valid in a dry run", "Omit it, or set dry_run.")
     start = StartRedrive(queue, params.to or "", wanted, rate, last_id=params.last_id, selection=selection)
+    if boundary is not None:
+        last_id = boundary.last_id if params.last_id is None else min(params.last_id, boundary.last_id)
+        start = msgspec.structs.replace(start, last_id=last_id, as_of_ms=boundary.at_ms)
     started = (await submit(request, start, as_problem=_problem)).outcome
     return respond(request, _task(started), 201)
 
 
-async def _preview(request: web.Request, wanted: PreviewRedrive) -> web.Response:
+async def _preview(request: web.Request, wanted: PreviewRedrive, boundary: Boundary | None) -> web.Response:
+    as_of: str | UnsetType = UNSET
+    if boundary is not None:
+        as_of = format_boundary(boundary)
+        wanted = msgspec.structs.replace(wanted, as_of_ms=boundary.at_ms)
     looked = held = 0
     skipped: int | UnsetType = UNSET
     destinations: Counter[str] = Counter()
@@ -318,7 +329,7 @@ async def _preview(request: web.Request, wanted: PreviewRedrive) -> web.Response
             break
         wanted = msgspec.structs.replace(wanted, after=found.upto)
     counts = dict(sorted(destinations.items()))
-    return respond(request, PreviewOut(True, looked, held, counts, found.complete, found.upto, skipped))
+    return respond(request, PreviewOut(True, looked, held, counts, found.complete, found.upto, skipped, as_of))
 
 
 async def retry_dead_letter(request: web.Request) -> web.Response:
@@ -415,7 +426,15 @@ _GROUP = {
     "first_given_up": AT,
     "last_given_up": AT,
 }
-_PREVIEW = {"dry_run": True, "looked": 1, "held": 0, "skipped": 0, "destinations": {"trips": 1}, **_COMPLETE}
+_PREVIEW = {
+    "dry_run": True,
+    "looked": 1,
+    "held": 0,
+    "skipped": 0,
+    "destinations": {"trips": 1},
+    **_COMPLETE,
+    "as_of": "1700000000000-1",
+}
 _RUNNING = {
     "task": 3,
     "queue": "dead",

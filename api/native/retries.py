@@ -8,13 +8,14 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.access.audit import add_details
-from trimaran.api.gateway.submit import submit
 from trimaran.api.http.fields import Count, describe
 from trimaran.api.http.request import queue_name, respond
+from trimaran.api.native.bulk import AS_OF, BulkChange, parse_boundary, read_start_ms
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import KEY, Route, Section
 from trimaran.cluster.audit import Detail
-from trimaran.storage.operations.retries import FindRetries, RetryNow
+from trimaran.storage.operations.bulk import BulkStep
+from trimaran.storage.operations.retries import FindRetries, RetriesFound, RetryNow
 from trimaran.storage.rights import Right
 
 
@@ -27,20 +28,25 @@ class RetriedNowOut(msgspec.Struct):
 async def retry_now(request: web.Request) -> web.Response:
     """End the delay of every message that waits for a retry. Attempts, dead letters and delayed sends are unchanged."""
     name = queue_name(request)
-    # Only this first operation has the idempotency key. A repeated request gets the same time, and continues the work.
-    began_ms = (await submit(request, RetryNow(name, []))).outcome.now_ms
-    retried = 0
-    start: bytes | None = b""
-    while start is not None:
-        found = (await submit(request, FindRetries(name, began_ms, start), is_counted=True)).outcome
-        if found.runs:
-            retried += (await submit(request, RetryNow(name, found.runs), keyed=False, is_counted=True)).outcome.count
-        start = found.resume
+    boundary = parse_boundary(request.query.get("as_of"), "as_of")
+    began_ms = await read_start_ms(request)
+    if boundary is not None:
+        began_ms = min(began_ms, boundary.at_ms)
+    change = BulkChange(request)
+    with change.recording():
+        start = b""
+        while True:
+            found = await change.scan(FindRetries(name, began_ms, start)) or RetriesFound([])
+            steps: list[tuple[str, BulkStep]] = [("retrying", RetryNow(name, found.runs))] if found.runs else []
+            start = await change.apply(steps, found.resume or b"")
+            if not start:
+                break
+    retried = change.changed.total()
     add_details(request, Detail("retried", new=str(retried)))
     return respond(request, RetriedNowOut(retried))
 
 
 ROUTES = Section.MESSAGES.routes(
-    Route("POST", "/v1/queues/{queue}/retry-now", retry_now, Right.MANAGE, None, {200: RetriedNowOut}, [KEY]),
+    Route("POST", "/v1/queues/{queue}/retry-now", retry_now, Right.MANAGE, None, {200: RetriedNowOut}, [KEY, AS_OF]),
     Example("/v1/queues/orders/retry-now", response={"retried": 1}),
 )

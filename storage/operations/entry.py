@@ -41,6 +41,7 @@ from trimaran.storage.operations.aws import (
     SigningKeyList,
 )
 from trimaran.storage.operations.backup import BackupOperation, BackupStatus, GetBackupStatus
+from trimaran.storage.operations.bulk import Boundary, ChangedInBulk, ChangeInBulk, GetBoundary
 from trimaran.storage.operations.command import Command, Done, Returns, level_of
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.key_record import KeyRecordOperation
@@ -115,6 +116,7 @@ Management = (
     | AccessKeyOperation
     | PushOperation
     | RetryNow
+    | ChangeInBulk
     | SetOwner
 )
 """Administrative operations, as opposed to those that send, receive and settle messages."""
@@ -219,6 +221,7 @@ Query = (
     | WorkflowQuery
     | PushQuery
     | FindRetries
+    | GetBoundary
     | ListOwners
 )
 AnyOperation = Change | Query
@@ -243,6 +246,8 @@ Outcome = (
     | ReceivedWithOrigins
     | RetriedNow
     | RetriesFound
+    | ChangedInBulk
+    | Boundary
     | Settled
     | Published
     | PublishedWithRepeats

@@ -8,7 +8,7 @@ from typing import Self
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import LEVEL_MIN, SELECTIVE_REDRIVE_LEVEL
+from trimaran.storage.levels import BULK_CHANGES_LEVEL, LEVEL_MIN, SELECTIVE_REDRIVE_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.traits import Scope, Traits, fixed_cost, leader_traits, management_traits
@@ -44,9 +44,13 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
     last_id: int | None = None
     """Only messages with ids up to this one."""
     selection: Selection = "all"
+    as_of_ms: int | None = None
+    """As in `SelectiveRedrive`. By default, it is the start of the task."""
 
     @property
     def level_required_by_values(self) -> int:
+        if self.as_of_ms is not None:
+            return BULK_CHANGES_LEVEL
         return LEVEL_MIN if self.selection == "all" else SELECTIVE_REDRIVE_LEVEL
 
     def without_optional_values(self) -> Self:
@@ -167,9 +171,13 @@ class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=49):
     """Only ids above this one."""
     patterns: list[str] = []
     selection: Selection = "all"
+    as_of_ms: int | None = None
+    """As in `SelectiveRedrive`."""
 
     @property
     def level_required_by_values(self) -> int:
+        if self.as_of_ms is not None:
+            return BULK_CHANGES_LEVEL
         return LEVEL_MIN if self.selection == "all" else SELECTIVE_REDRIVE_LEVEL
 
     def without_optional_values(self) -> Self:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import ClassVar, Literal
+from typing import ClassVar, Literal, Self
 
 import msgspec
 
 from trimaran.storage.instants import Instant, Since
+from trimaran.storage.levels import BULK_CHANGES_LEVEL, LEVEL_MIN
 from trimaran.storage.operations.command import Returns, distinct
 from trimaran.storage.operations.messages import MessageInfo
 from trimaran.storage.operations.settle import Claim
@@ -94,6 +95,15 @@ class BrowseByState(Returns["Browsed"], frozen=True, tag=130):
     """If this is True and `task` is set, list only dead letters. Without `task`, this field has no effect."""
     is_retrying: bool | None = None
     """True selects the messages that wait for a retry, and False selects all others. None does not filter."""
+    as_of_ms: int | None = None
+    """Only messages that have been in their present state since this cluster time."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return LEVEL_MIN if self.as_of_ms is None else BULK_CHANGES_LEVEL
+
+    def without_optional_values(self) -> Self:
+        return self if self.as_of_ms is None else msgspec.structs.replace(self, as_of_ms=None)
 
 
 class SummarizeMessages(Returns["Browsed"], frozen=True, tag=230):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.aws import GetAwsState, ListSigningKeys
 from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
+from trimaran.storage.operations.bulk import GetBoundary
 from trimaran.storage.operations.entry import Outcome, Query
 from trimaran.storage.operations.levels import FindIdempotencyKey, IdempotencyKeyFound
 from trimaran.storage.operations.messages import MessageQuery
@@ -24,6 +25,7 @@ from trimaran.storage.operations.topics import TopicQuery
 from trimaran.storage.operations.workflows.queries import WorkflowQuery
 from trimaran.storage.queries import (
     access_keys,
+    boundaries,
     messages,
     owners,
     push,
@@ -60,6 +62,8 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
         return push.answer(state, query), b""
     if isinstance(query, FindRetries):
         return retries.answer(state, query), b""
+    if isinstance(query, GetBoundary):
+        return boundaries.answer(state, query), b""
     if isinstance(query, ListOwners):
         return owners.answer(state, query), b""
     if isinstance(query, StuckQuery):

@@ -16,6 +16,7 @@ from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END
 from trimaran.storage.lookup import find_chunk, find_queue, state_of
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.search import BrowseByState, Browsed, CountRetries, RetryCount
+from trimaran.storage.queries.boundaries import state_entered_ms
 from trimaran.storage.queries.message_summaries import Located, Page, is_nacked, is_retrying
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.queries.task_names import Call
@@ -56,7 +57,10 @@ def answer(state: State, query: BrowseByState) -> Browsed | Refused:
             message = Located(chunk_id, chunk, segment, chunk_id + position)
             stored, call = page.read(message)
             last = resume[0], message.message_id
-            if _matches_call(query, segment, call):
+            if _matches_call(query, segment, call) and (
+                query.as_of_ms is None
+                or state_entered_ms(state, queue, chunk_id, chunk, segment, position) <= query.as_of_ms
+            ):
                 page.add(message, stored, call)
     return page.outcome(total, None)
 

@@ -43,6 +43,7 @@ from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, RED
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.queries.task_names import task_name
 from trimaran.storage.records import Chunk, DeadLetterInfo, Queue, Redrive, RedriveFilter, Segment
+from trimaran.storage.records.tasks import SelectiveRedrive
 from trimaran.storage.rules.redrive import destination, is_dead_letter, is_undoable, selection_of, widened
 from trimaran.storage.work import rates, tracebacks
 from trimaran.storage.work.segments import message_sizes
@@ -151,6 +152,7 @@ class _Scan:
     `choose` returns the destination of a segment's messages, or an empty string to skip them. Afterwards, `runs` and
     `destinations` describe up to `messages_max` messages to move. With `counts_skipped`, `skipped` is the
     number of messages without a destination that match the filter, and of those that the filter cannot decide.
+    Messages that have arrived, or become dead letters or ready, after `as_of_ms` are neither moved nor counted.
     """
 
     def __init__(
@@ -165,7 +167,9 @@ class _Scan:
         budget: Budget,
         *,
         counts_skipped: bool = False,
+        as_of_ms: int | None = None,
     ) -> None:
+        self._as_of_ms = as_of_ms
         self._counts_skipped = counts_skipped
         self._state = state
         self._calendar = read_calendar(state)
@@ -195,8 +199,11 @@ class _Scan:
                 return False
             segments_left -= 1
             name = choose(segment)
-            if not (name or self._counts_skipped) or not self._wanted.matches_details(
-                segment, self._calendar, self._budget
+            is_later = self._as_of_ms is not None and _movable_since_ms(queue, chunk, segment) > self._as_of_ms
+            if (
+                is_later
+                or not (name or self._counts_skipped)
+                or not self._wanted.matches_details(segment, self._calendar, self._budget)
             ):
                 self._advance(chunk_id + end - 1, end - first)
             elif not self._inspect(chunk_id, chunk, segment, first, end, name):
@@ -246,6 +253,13 @@ class _Scan:
         self.runs.append((message_id, count))
 
 
+def _movable_since_ms(queue: Queue, chunk: Chunk, segment: Segment) -> int:
+    """Return when messages became dead letters of this queue, or when other messages became ready."""
+    if segment.dead is not None and is_dead_letter(queue, segment):
+        return max(chunk.sent_ms, segment.dead.at_ms)
+    return max(chunk.sent_ms, segment.ready_ms)
+
+
 def _preview(state: State, queue: Queue, query: PreviewRedrive, budget: Budget) -> Outcome:
     try:
         wanted = compiled_filter(query.filter)
@@ -254,7 +268,18 @@ def _preview(state: State, queue: Queue, query: PreviewRedrive, budget: Budget) 
     selection = widened(query.selection, queue, find_queue(state, query.to) if query.to else None)
     choose = partial(destination, queue, to=query.to, patterns=query.patterns, selection=selection)
     is_selective = selection != "all"
-    scan = _Scan(state, queue, query.after, queue.next_id, wanted, choose, ID_END, budget, counts_skipped=is_selective)
+    scan = _Scan(
+        state,
+        queue,
+        query.after,
+        queue.next_id,
+        wanted,
+        choose,
+        ID_END,
+        budget,
+        counts_skipped=is_selective,
+        as_of_ms=query.as_of_ms,
+    )
     found = scan.looked, scan.held, dict(sorted(scan.destinations.items())), scan.upto, scan.complete
     return SelectiveRedrivePreview(*found, scan.skipped) if is_selective else RedrivePreview(*found)
 
@@ -299,6 +324,7 @@ def next_step(state: State, now_ms: int, budget: Budget) -> StepRedrive | None:
         messages_max,
         budget,
         counts_skipped=selection != "all",
+        as_of_ms=redrive.as_of_ms if isinstance(redrive, SelectiveRedrive) else None,
     )
     return StepRedrive(
         number, task, redrive.step, scan.runs, scan.upto, 0, scan.looked, scan.held, skipped=scan.skipped

@@ -151,6 +151,8 @@ class SelectiveRedrive(Redrive):
     """A task that selects `all` is stored as a `Redrive`."""
     skipped: int = 0
     """The number of messages that matched but had no destination, or that were too complex for the filter."""
+    as_of_ms: int = 0
+    """Messages that have become dead letters, or ready, after this cluster time stay where they are."""
 
 
 decode_schedule = msgspec.msgpack.Decoder(Schedule).decode

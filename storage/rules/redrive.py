@@ -126,7 +126,8 @@ def start_redrive(work: UnitOfWork, operation: StartRedrive) -> Outcome:
     )
     if operation.selection != "all":
         selection = widened(operation.selection, queue, work.queue(to) if to else None)
-        redrive = SelectiveRedrive(**msgspec.structs.asdict(redrive), selection=selection)
+        as_of_ms = work.now_ms if operation.as_of_ms is None else min(operation.as_of_ms, work.now_ms)
+        redrive = SelectiveRedrive(**msgspec.structs.asdict(redrive), selection=selection, as_of_ms=as_of_ms)
     _schedule_step(work, queue.number, redrive, work.now_ms)
     return task_of(queue.name, redrive)
 

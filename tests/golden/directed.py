@@ -27,6 +27,7 @@ from trimaran.storage.operations import (
     topics,
 )
 from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey, GetAwsState, ListSigningKeys
+from trimaran.storage.operations.bulk import ChangeInBulk, GetBoundary
 from trimaran.storage.operations.entry import Forget, Keyed, encode_entry, encode_item
 from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption, ResealPushTarget, ResealSecret
 from trimaran.storage.operations.levels import AdoptMigration, FindIdempotencyKey, RaiseLevel
@@ -134,7 +135,7 @@ def scripts() -> list[Script]:
     cases += (_all_owners, _appended_ids)
     cases += (_losses, _ages_and_continuing_losses)
     cases += (_senders,)
-    cases += (_refused_and_repeated_runs, _selective_redrives)
+    cases += (_refused_and_repeated_runs, _selective_redrives, _bulk_changes)
     cases += (_default_dedup_and_replacements, _needed_queues, _moved_dedup_ids, _recreated_topic)
     cases += (_unlimited_retention, _used_ids)
     cases += (_workflow_digests,)
@@ -257,6 +258,25 @@ def _selective_redrives() -> Writer:
         log.send("q", delay_ms=MINUTE_MS)
         log.do(redrive.StartRedrive("q", to, selection=selection))
         log.do(redrive.StepRedrive(log.number("q"), task, 0, [(1, 3 * task)], 3 * task, skipped=1), session=0)
+    return log
+
+
+def _bulk_changes() -> Writer:
+    log = Writer("bulk changes")
+    log.queue("q")
+    log.send("q", 4)
+    log.do(
+        Receive("q", 4, MINUTE_MS, 1), Nack("q", [Claim(1, 1, 2)], DAY_MS), Nack("q", [Claim(1, 3, 2)], give_up=True)
+    )
+    steps = [
+        ("retrying", RetryNow("q", [(1, 1)])),
+        ("retrying", messages.ChangeMessage("q", 2, delay_ms=0)),
+        ("dead", redrive.RetryDeadLetter("q", 3)),
+        ("dead", messages.CancelMessage("q", 4)),
+    ]
+    log.do(ChangeInBulk("q", steps, b"next", ["other"]), ChangeInBulk("q", steps, b""))
+    log.do(ChangeInBulk("none", [], b""), ChangeInBulk("none", steps, b""))
+    log.do(redrive.StartRedrive("q", selection="dead_letters", as_of_ms=START_MS))
     return log
 
 
@@ -1034,6 +1054,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         yield from (redrive.GroupByTask(queue), search.BrowseByState(queue, task=""))
         yield from (search.SummarizeMessages(queue, [1, 7]), search.CountRetries(queue))
         yield search.BrowseByState(queue, "delayed", task="", dead_only=False, is_retrying=True)
+        yield from (GetBoundary(queue), search.BrowseByState(queue, as_of_ms=START_MS))
         yield search.FindAbandonedLeases(queue, ["second"])
         yield from (search.ListLeases(queue, 5), search.ListLeases(queue, 1, 1))
         yield from (FindRetries(queue, START_MS + MINUTE_MS), ListOrigins(queue))

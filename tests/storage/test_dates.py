@@ -24,7 +24,13 @@ DATES = {
     *(f"Schedule.{name}_ms" for name in ("next", "after", "resumed", "skipped", "last", "missed")),
 }
 """Fields that hold calendar time already."""
-FOR_GATEWAYS = {"RetriedNow.now_ms", "TaskSummary.sent_ms", "TaskSummary.last_ms"}
+FOR_GATEWAYS = {
+    "RetriedNow.now_ms",
+    "TaskSummary.sent_ms",
+    "TaskSummary.last_ms",
+    "Boundary.at_ms",
+    "SelectiveRedrive.as_of_ms",
+}
 """Cluster time that no client sees, because the gateway only compares it or passes it back to the cluster."""
 
 

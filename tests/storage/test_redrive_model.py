@@ -86,7 +86,11 @@ class Redriving(ModelComparison):
         selection = selection if self.model.level >= 13 else "all"
         for delay_ms in data.draw(st.lists(st.sampled_from([0, 60_000]), max_size=2)):
             self.add(1, *sending(LETTERS[queue], [(Options(group="h", delay_ms=delay_ms), [(b'{"k":1}', b"")])]))
-        self.add(1, StartRedrive(LETTERS[queue], to, wanted, rate, patterns=patterns, selection=selection))
+        as_of_ms = None if selection == "all" else data.draw(st.sampled_from([None, None, self.model.now_ms - 1]))
+        start = StartRedrive(
+            LETTERS[queue], to, wanted, rate, patterns=patterns, selection=selection, as_of_ms=as_of_ms
+        )
+        self.add(1, start)
         self.go_on(0, steps, twice=False)
         if undo:
             self.undo(queue, 0, steps, [])

@@ -6,7 +6,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
 from tests.storage.model.comparison import ModelComparison
-from trimaran.storage.operations.messages import ChangeMessage
+from trimaran.storage.operations.bulk import ChangeInBulk
+from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.redrive import RetryDeadLetter
@@ -53,6 +54,18 @@ class Retries(ModelComparison):
     @rule(queue=QUEUES, message_id=IDS)
     def retry_dead_letter(self, queue, message_id):
         self.add(1, RetryDeadLetter(queue, message_id))
+
+    @rule(queue=QUEUES, patterns=st.sampled_from([[], ["other"]]), data=st.data())
+    def change_in_bulk(self, queue, patterns, data):
+        kinds = {
+            "deleted": lambda number: CancelMessage(queue, number),
+            "dead": lambda number: RetryDeadLetter(queue, number),
+            "retrying": lambda number: RetryNow(queue, [(number, 2)]),
+            "scheduled": lambda number: ChangeMessage(queue, number, delay_ms=0),
+        }
+        chosen = data.draw(st.lists(st.tuples(st.sampled_from(list(kinds)), IDS), max_size=5))
+        if self.model.level >= 13:
+            self.add(1, ChangeInBulk(queue, [(kind, kinds[kind](number)) for kind, number in chosen], b"x", patterns))
 
     @rule(pause_ms=st.sampled_from([0, 1, 5000]), purges=st.sampled_from([False] * 9 + [True]))
     def pass_time(self, pause_ms, purges):

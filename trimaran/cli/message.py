@@ -19,7 +19,7 @@ from trimaran.api.responses import (
     ReasonsOut,
     RetriedOut,
 )
-from trimaran.cli.message_filters import DryRun, State, Task, change_matching, read_filters
+from trimaran.cli.message_filters import AsOf, DryRun, State, Task, change_matching, read_filters
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.messages import describe_call, read_attributes, show_message
 from trimaran.cli.terminal.options import Duration
@@ -186,6 +186,7 @@ def delete(
     state: State = None,
     task: Task = None,
     dry_run: DryRun = False,
+    as_of: AsOf = None,
     yes: Yes = False,
 ) -> Result:
     """Delete one message, or all messages that match --task or --state.
@@ -197,9 +198,9 @@ def delete(
     trimaran message delete orders --task shop.remind --state scheduled
     ```
     """
-    filters = read_filters(message_id, state, task, dry_run=dry_run)
+    filters = read_filters(message_id, state, task, dry_run=dry_run, as_of=as_of)
     if message_id is None:
-        return change_matching(connect(), queue, "delete", filters, dry_run=dry_run, yes=yes)
+        return change_matching(connect(), queue, "delete", filters, dry_run=dry_run, yes=yes, as_of=as_of)
     connect().request("DELETE", _path(queue, message_id))
     done = {"queue": queue, "message_id": message_id, "cancelled": True}
     return Result(done, f"message {message_id} of {printable(queue)} is cancelled")
@@ -216,6 +217,7 @@ def retry(
     state: State = None,
     task: Task = None,
     dry_run: DryRun = False,
+    as_of: AsOf = None,
     yes: Yes = False,
 ) -> Result:
     """Retry one message now, or all messages that match --task or --state.
@@ -230,10 +232,10 @@ def retry(
     trimaran message retry orders --task shop.charge_card
     ```
     """
-    filters = read_filters(message_id, state, task, dry_run=dry_run)
+    filters = read_filters(message_id, state, task, dry_run=dry_run, as_of=as_of)
     client = connect()
     if message_id is None:
-        return change_matching(client, queue, "retry", filters, dry_run=dry_run, yes=yes)
+        return change_matching(client, queue, "retry", filters, dry_run=dry_run, yes=yes, as_of=as_of)
     response = _retry(client, queue, message_id)
     where = f"message {response['message_id']} of {printable(response['queue'])}"
     return Result(response, f"retried message {message_id} of {printable(queue)}: it is now {where}")

@@ -20,16 +20,19 @@ State = Annotated[
 ]
 Task = Annotated[str | None, Parameter(help="Only messages of the task with this name.")]
 DryRun = Annotated[bool, Parameter(help="With --task or --state: count the messages, and change nothing.")]
+AsOf = Annotated[str | None, Parameter(help="Only messages that matched at the dry run which printed this value.")]
 _PARTICIPLES = {"retry": "retried", "delete": "deleted"}
 
 
-def read_filters(message_id: int | None, state: str | None, task: str | None, *, dry_run: bool) -> dict[str, str]:
+def read_filters(
+    message_id: int | None, state: str | None, task: str | None, *, dry_run: bool, as_of: str | None
+) -> dict[str, str]:
     """Check that the user gave either a message's id or filters, and return the filters. Raises `UsageError`."""
     filters = {name: value for name, value in (("state", state), ("task", task)) if value is not None}
     if (message_id is None) != bool(filters):
         raise UsageError("give either a message's id, or select messages with --task or --state")
-    if dry_run and not filters:
-        raise UsageError("--dry-run needs --task or --state instead of a message's id")
+    if (dry_run or as_of is not None) and not filters:
+        raise UsageError(f"{'--dry-run' if dry_run else '--as-of'} needs --task or --state instead of a message's id")
     # An empty task name would select every message that has no task. The usual cause of an empty name is `--task
     # "$NAME"` with an unset shell variable.
     if task == "":
@@ -38,21 +41,21 @@ def read_filters(message_id: int | None, state: str | None, task: str | None, *,
 
 
 def change_matching(
-    client: Client, queue: str, action: str, filters: dict[str, str], *, dry_run: bool, yes: bool
+    client: Client, queue: str, action: str, filters: dict[str, str], *, dry_run: bool, yes: bool, as_of: str | None
 ) -> Result:
     """Retry or delete all messages that match `filters`.
 
     Unless `yes` or `dry_run` is set, first count the matching messages and ask the user for confirmation.
     """
     path = path_of("queue", queue, f"{action}-matching")
-    params: dict[str, Any] = dict(filters)
+    params: dict[str, Any] = filters | ({} if as_of is None else {"as_of": as_of})
     done = Counter[str]()
     failed = Counter[str]()
     if not (yes or dry_run):
         counted = Counter[str]()
         for part in _request_in_batches(client, path, params | {"dry_run": True}):
             counted.update(part["messages"])
-            params["last_id"] = part["last_id"]
+            params |= _boundary(part)
         if counted:
             confirm(f"This will {action} {_describe(counted, queue)}.", yes=False)
         else:
@@ -64,6 +67,7 @@ def change_matching(
         for part in _request_in_batches(client, path, params | {"dry_run": dry_run}):
             done.update(part["messages"])
             failed.update(part["failed"])
+            as_of = part.get("as_of")
     except (CommandError, KeyboardInterrupt):
         if done and not dry_run:
             print_stderr(f"{_PARTICIPLES[action]} at least {_describe(done, queue)}. Repeat the command for the rest")
@@ -72,10 +76,14 @@ def change_matching(
     def print_text() -> None:
         verb = f"would {action}" if dry_run else _PARTICIPLES[action]
         print_line(f"{verb} {_describe(done, queue)}")
+        if dry_run and done and as_of:
+            print_stderr(f"To {action} only these, replace --dry-run with --as-of {as_of}")
         if not (done or failed) and (target := _dead_letter_queue(client, queue)):
             print_stderr(f"The dead letters of {printable(queue)} are in {printable(target)}")
 
     document = {"queue": queue, "dry_run": dry_run, "messages": done, "failed": failed}
+    if dry_run and as_of:
+        document["as_of"] = as_of
     warnings = [f"trimaran: {count:,} failed: {printable(cause)}" for cause, count in failed.most_common()]
     return Result(document, print_text, warnings, Exit.FAILED if failed else Exit.DONE)
 
@@ -95,7 +103,12 @@ def _request_in_batches(client: Client, path: str, params: dict[str, Any]) -> It
         yield part
         if part["cursor"] is None:
             return
-        params = params | {"cursor": part["cursor"], "last_id": part["last_id"]}
+        params = params | _boundary(part) | {"cursor": part["cursor"]}
+
+
+def _boundary(part: MatchingOut) -> dict[str, Any]:
+    """Return the fields that keep a request to the messages which matched at the time of this response."""
+    return {"as_of": part["as_of"]} if "as_of" in part else {"last_id": part["last_id"]}
 
 
 def _describe(counts: Counter[str], queue: str) -> str:

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Final, Literal
 from cyclopts import App, Parameter, validators
 
 from trimaran.api.responses import DeadGroupOut, DeadLettersOut, PreviewOut, QueueOut, RedriveOut, RedrivesOut
+from trimaran.cli.message_filters import AsOf
 from trimaran.cli.terminal.client import Client, Connect, path_of
 from trimaran.cli.terminal.output import (
     TSV,
@@ -121,9 +122,10 @@ def start(
     ] = None,
     per_second: PerSecond = None,
     dry_run: Annotated[bool, Parameter(help="Show what would be moved, and move nothing.")] = False,
+    as_of: AsOf = None,
     last_id: Annotated[
         int | None,
-        Parameter(validator=validators.Number(gte=0), help="The highest id to move, as named by --dry-run."),
+        Parameter(validator=validators.Number(gte=0), help="The highest id to move."),
     ] = None,
     wait: Wait = False,
 ) -> Result:
@@ -162,6 +164,8 @@ def start(
         params["include_ready"] = True
     if last_id is not None:
         params["last_id"] = last_id
+    if as_of is not None:
+        params["as_of"] = as_of
     params |= _rate(per_second)
     client = connect()
     if reason:
@@ -283,11 +287,17 @@ def _preview(client: Client, queue: str, params: dict[str, Any]) -> Result:
             destinations[name] = destinations.get(name, 0) + count
         skipped += response.get("skipped", 0)
         held += response["held"]
+        if "as_of" in response:
+            params = params | {"as_of": response["as_of"]}
         after = response["after"]
         if response["complete"]:
             break
         print_stderr(f"scanned up to message {after:,}")
     document = {"destinations": destinations, "held": held, "skipped": skipped, "last_id": after}
+    boundary = f"--last-id {after}"
+    if "as_of" in params:
+        document["as_of"] = params["as_of"]
+        boundary = f"--as-of {params['as_of']}"
 
     def print_text() -> None:
         for name, count in sorted(destinations.items()):
@@ -298,7 +308,7 @@ def _preview(client: Client, queue: str, params: dict[str, Any]) -> Result:
             print_line(f"{held:,} are leased, and would stay")
         _explain_skipped(queue, skipped, is_in_place=queue in destinations and "filter" not in params)
         if destinations:
-            print_stderr(f"To leave out dead letters with later ids, replace --dry-run with --last-id {after}")
+            print_stderr(f"To leave out later dead letters, replace --dry-run with {boundary}")
 
     return Result(document, print_text)
 

@@ -2,27 +2,37 @@
 
 One request handles a bounded part of the queue, and returns a cursor with which the client continues.
 
-The replicated state machine has no operation that changes messages by filter. The gateway therefore lists the matching
-messages, and submits one operation for each message.
+The replicated state machine has no operation that changes messages by filter. The gateway therefore lists a page of the
+matching messages, and submits their changes as one part of a `BulkChange`.
 """
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections import Counter
 from typing import Annotated, Literal
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from trimaran.api.access.audit import add_details, is_not_done, keep_record, note_no_change
-from trimaran.api.gateway.submit import submit, submit_with, submitter_of
+from trimaran.api.access.audit import add_details, note_no_change
+from trimaran.api.gateway.submit import submit
 from trimaran.api.http.fields import Count, describe
-from trimaran.api.http.memory_budget import reservation_of
-from trimaran.api.http.problem import Problem, invalid
-from trimaran.api.http.request import MESSAGE_ID_MAX, RequestBody, read_either, respond
+from trimaran.api.http.problem import invalid
+from trimaran.api.http.refusal_table import REFUSALS
+from trimaran.api.http.request import MESSAGE_ID_MAX, RequestBody, read, respond
+from trimaran.api.native.bulk import (
+    AsOfIn,
+    AsOfOut,
+    BulkChange,
+    format_boundary,
+    has_boundaries,
+    parse_boundary,
+    read_boundary,
+    read_start_ms,
+)
 from trimaran.api.native.messages.browse import (
     LIMIT_MAX,
     QUERIES_MAX,
@@ -35,31 +45,31 @@ from trimaran.api.native.messages.tasks import Summary, summaries_in
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import KEY, Route, Section
 from trimaran.cluster.audit import Detail
-from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.operations.bulk import Boundary, BulkStep
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.redrive import RetryDeadLetter
 from trimaran.storage.operations.retries import RetryNow
-from trimaran.storage.operations.search import TaskSummary
+from trimaran.storage.operations.search import BrowseByState, Browsed
 from trimaran.storage.rights import Right
 
 MATCHES_MAX = 1000
 """A request stops scanning, and returns a cursor, once it has handled this many matching messages."""
 _CURSOR = r"^([0-9]{1,15})-([0-9]{1,15})-([0-9]{1,15})$"
 """The syntax of a cursor, which is three numbers: DUE-ID-BEGAN. The scan continues at the message with the due time DUE
-and the id ID. BEGAN is the time, by the cluster's clock, at which the client's first request began the scan.
+and the id ID. BEGAN is the time of the scan's boundary, or 0 if it has none.
 """
-_Operation = CancelMessage | ChangeMessage | RetryDeadLetter | RetryNow
 _Action = Literal["retry", "delete"]
 
 
 class MatchingIn(RequestBody):
-    """The filters that select the messages. A message must match all filters that are given."""
+    """The filters that select the messages. A message must match all filters that are given, and a change needs one."""
 
-    state: Annotated[StateFilter, describe("As in `GET …/browse`.")] = "all"
+    state: Annotated[StateFilter, describe("As in `GET …/browse`. `all` selects every message.")] | UnsetType = UNSET
     task: Annotated[str | None, describe("Only messages of this task; if empty, of no task.")] = None
     reason_type: Annotated[str | None, describe("Only dead letters with this type of reason.")] = None
     source: Annotated[str, describe("Only dead letters from this queue.")] = ""
     dry_run: Annotated[bool, describe("Count the messages, and change nothing.")] = False
+    as_of: AsOfIn | None = None
     last_id: (
         Annotated[int, msgspec.Meta(ge=0, le=MESSAGE_ID_MAX), describe("The `last_id` of the first response.")] | None
     ) = None
@@ -74,8 +84,19 @@ class MatchingOut(msgspec.Struct):
         describe("The affected messages by their former state: ready, leased, retrying, scheduled or dead."),
     ]
     failed: Annotated[dict[str, Count], describe("The messages for which the change was refused, by cause.")]
-    last_id: Annotated[Count, describe("The highest message id in the scan. Pass it back to exclude newer messages.")]
+    last_id: Annotated[Count, describe("The highest message id in the scan. Pass it back with the cursor.")]
     cursor: Annotated[str | None, describe("Pass it back to continue; null at the end.")]
+    as_of: AsOfOut | UnsetType = UNSET
+
+
+class _Position(msgspec.Struct, array_like=True, frozen=True):
+    """The progress of a scan. It is stored with each part of a change, so a retry may read it on another release."""
+
+    resume: tuple[int, int] | None
+    """The `Browsed.resume` of the last page."""
+    last_id: int | None
+    """The highest id that may be changed; None until the first page has given one."""
+    began_ms: int
 
 
 async def retry_matching(request: web.Request) -> web.Response:
@@ -92,63 +113,132 @@ async def delete_matching(request: web.Request) -> web.Response:
 
 
 async def _change_matching(request: web.Request, action: _Action) -> web.Response:
-    params = await read_either(request, MatchingIn, MatchingIn)
-    scans_all = await selects_moved_dead_letters(request, params.state)
-    state = "all" if scans_all else params.state
-    wanted = selecting_query(request, state, params.task, params.reason_type, params.source, dead_only=False)
-    after_ms, after_id, began_ms = _read_cursor(params.cursor)
+    params = await read(request, MatchingIn)
+    selection = _Selection(request, params, action, scans_all=await selects_moved_dead_letters(request, _state(params)))
+    position = await _start(request, params, selection)
+    refused = Counter[str]()
     if params.dry_run:
         note_no_change(request)
+        position, messages = await _count(request, selection, position)
     else:
-        # Read the cluster's clock by submitting a `RetryNow` for no messages. Of this request's operations, only this
-        # one carries the idempotency key. If the client repeats the request, this operation returns the same time as
-        # before. The later operations run again, and handle the messages that still match.
-        now_ms = (await submit(request, RetryNow(wanted.queue, []))).outcome.now_ms
-        began_ms = began_ms or now_ms
-    resume: tuple[int, int] | None = after_ms, after_id
-    last_id = params.last_id
-    done = Counter[str]()
-    failed = Counter[str]()
-    try:
-        for number in range(QUERIES_MAX):
-            if resume is None or done.total() + failed.total() >= MATCHES_MAX:
-                break
-            scan = replace(wanted, oldest_first=True, after_ms=resume[0], after_id=resume[1], limit=LIMIT_MAX)
-            page = (await submit(request, scan, is_counted=number > 0 or not params.dry_run)).outcome
-            last_id = page.last_id if last_id is None else last_id
-            resume = page.resume
-            if resume is not None and not resume[0] and resume[1] >= last_id:
-                # The scan is in the order of message ids, and has reached `last_id`, the newest id when the scan began.
-                # All remaining messages were sent after that, so the scan is complete.
-                resume = None
-            matches = [each for each in summaries_in(page) if each[0].info.message_id <= last_id]
-            if scans_all:
-                matches = [each for each in matches if state_of(each) == "dead"]
-            if not params.dry_run:
-                matches = [each for each in matches if not _is_after_start(each[1], action, began_ms)]
-            if action == "retry":
-                matches = [each for each in matches if _can_retry(each, params.state)]
-            if params.dry_run:
-                done.update(map(state_of, matches))
-            else:
-                await _perform(
-                    request, [(each, _operation(action, scan.queue, each)) for each in matches], done, failed
-                )
-    except ClusterError as error:
-        if not (params.dry_run or is_not_done(error)):
-            keep_record(request)
-        if done and not params.dry_run:
-            raise ClusterError("unknown", error.detail) from error  # a part of the request has taken effect
-        raise
-    except asyncio.CancelledError:  # the client has disconnected, and operations may be in flight
-        if not params.dry_run:
-            keep_record(request)
-        raise
-    finally:
-        if not params.dry_run:
-            _audit(request, params, done.total())
-    cursor = None if resume is None else f"{resume[0]}-{resume[1]}-{began_ms}"
-    return respond(request, MatchingOut(dict(done), dict(failed), last_id or 0, cursor))
+        change = BulkChange(request)
+        try:
+            with change.recording():
+                position = await _change(change, selection, position)
+        finally:
+            _audit(request, params, change.changed.total())
+        messages = change.changed
+        for code, count in change.refused.items():
+            refused[REFUSALS[code][1]] += count
+    resume = position.resume
+    cursor = None if resume is None else f"{resume[0]}-{resume[1]}-{position.began_ms}"
+    out = MatchingOut(dict(messages), dict(refused), position.last_id or 0, cursor)
+    if position.began_ms and has_boundaries(request):
+        out.as_of = format_boundary(Boundary(position.began_ms, out.last_id))
+    return respond(request, out)
+
+
+def _state(params: MatchingIn) -> StateFilter:
+    return "all" if params.state is UNSET else params.state
+
+
+class _Selection:
+    """Decides which messages a request selects. With `scans_all`, it looks for dead letters in all states."""
+
+    def __init__(self, request: web.Request, params: MatchingIn, action: _Action, *, scans_all: bool) -> None:
+        self.action = action
+        self._state = _state(params)
+        self._scans_all = scans_all
+        scanned = "all" if scans_all else self._state
+        self._query = selecting_query(request, scanned, params.task, params.reason_type, params.source, dead_only=False)
+        selects_dead_letters = params.reason_type is not None or bool(params.source)
+        self.is_explicit = params.state is not UNSET or params.task is not None or selects_dead_letters
+        self.depends_on_state = action == "retry" or self._state != "all" or selects_dead_letters
+        """Whether a message can begin to match after it has arrived."""
+
+    def query(self, position: _Position) -> BrowseByState:
+        """Return the query for the page at `position`."""
+        after_ms, after_id = position.resume or (0, 0)
+        as_of_ms = position.began_ms if position.began_ms and self.depends_on_state else None
+        return replace(
+            self._query, oldest_first=True, after_ms=after_ms, after_id=after_id, limit=LIMIT_MAX, as_of_ms=as_of_ms
+        )
+
+    def read(self, page: Browsed, position: _Position) -> tuple[list[Summary], _Position]:
+        """Return the selected messages of the page at `position`, and the position after it."""
+        last_id = page.last_id if position.last_id is None else position.last_id
+        resume = page.resume
+        if resume is not None and not resume[0] and resume[1] >= last_id:
+            resume = None  # the scan is in the order of ids, so all remaining messages are newer than `last_id`
+        matches = [each for each in summaries_in(page) if self._selects(each, last_id, position.began_ms)]
+        return matches, _Position(resume, last_id, position.began_ms)
+
+    def _selects(self, summary: Summary, last_id: int, began_ms: int) -> bool:
+        message, task = summary
+        state = state_of(summary)
+        # Below level 13, the query ignores `as_of_ms`, and the last delivery is the only known change of state.
+        changed_ms = max(task.sent_ms, task.last_ms) if self.depends_on_state else task.sent_ms
+        if message.info.message_id > last_id or 0 < began_ms < changed_ms or (self._scans_all and state != "dead"):
+            return False
+        can_retry = state in ("retrying", "dead") or (state == "scheduled" and self._state != "all")
+        return self.action == "delete" or can_retry
+
+    def step(self, summary: Summary) -> BulkStep:
+        """Return the operation that changes a selected message."""
+        message, task = summary
+        queue = self._query.queue
+        message_id = message.info.message_id
+        if self.action == "delete":
+            return CancelMessage(queue, message_id)
+        if task.is_dead_letter:
+            return RetryDeadLetter(queue, message_id)
+        return RetryNow(queue, [(message_id, 1)]) if task.is_nacked else ChangeMessage(queue, message_id, delay_ms=0)
+
+
+async def _start(request: web.Request, params: MatchingIn, selection: _Selection) -> _Position:
+    """Check that a request says which messages it means, and return its first position, with the earliest boundary."""
+    after_ms, after_id, cursor_ms = _read_cursor(params.cursor)
+    boundary = parse_boundary(params.as_of, "$.as_of")
+    now_ms = 0
+    if params.dry_run:
+        boundary = boundary or await read_boundary(request)
+    else:
+        if not selection.is_explicit:
+            remedy = 'Give state, task, reason_type or source in the body. {"state": "all"} selects every message.'
+            raise invalid("$", "the request selects no messages", remedy)
+        is_unbounded = selection.action == "delete" and selection.depends_on_state and not (boundary or cursor_ms)
+        if is_unbounded and params.last_id and has_boundaries(request):
+            detail = "does not protect the messages that have begun to match since the dry run"
+            raise invalid("$.last_id", detail, "Pass the dry run's as_of. If a command sent this, upgrade it.")
+        now_ms = await read_start_ms(request)
+    times = [now_ms, cursor_ms]
+    last_ids = [] if params.last_id is None else [params.last_id]
+    if boundary is not None:
+        times.append(max(1, boundary.at_ms))
+        last_ids.append(boundary.last_id)
+    return _Position((after_ms, after_id), min(last_ids, default=None), min(filter(None, times), default=0))
+
+
+async def _count(request: web.Request, selection: _Selection, position: _Position) -> tuple[_Position, Counter[str]]:
+    counts = Counter[str]()
+    for number in range(QUERIES_MAX):
+        page = (await submit(request, selection.query(position), is_counted=number > 0)).outcome
+        matches, position = selection.read(page, position)
+        counts.update(map(state_of, matches))
+        if position.resume is None or counts.total() >= MATCHES_MAX:
+            break
+    return position, counts
+
+
+async def _change(change: BulkChange, selection: _Selection, position: _Position) -> _Position:
+    for _ in range(QUERIES_MAX):
+        page = await change.scan(selection.query(position))
+        matches, position = ([], position) if page is None else selection.read(page, position)
+        steps = [(state_of(each), selection.step(each)) for each in matches]
+        position = msgspec.msgpack.decode(await change.apply(steps, msgspec.msgpack.encode(position)), type=_Position)
+        if position.resume is None or change.changed.total() + change.refused.total() >= MATCHES_MAX:
+            break
+    return position
 
 
 def _read_cursor(text: str | None) -> tuple[int, int, int]:
@@ -158,57 +248,9 @@ def _read_cursor(text: str | None) -> tuple[int, int, int]:
     return int(cursor[1]), int(cursor[2]), int(cursor[3])
 
 
-def _is_after_start(task: TaskSummary, action: _Action, began_ms: int) -> bool:
-    """Whether a message must be skipped, because it is newer than the bulk retry or delete that began at `began_ms`.
-
-    A message is skipped if it was sent after `began_ms`. A bulk retry also skips a message that was last delivered
-    after `began_ms`. Such a message may have been retried by this same scan, and have failed again. Retrying the
-    message repeatedly would use up its attempts.
-    """
-    return task.sent_ms > began_ms or (action == "retry" and task.last_ms > began_ms)
-
-
-def _can_retry(summary: Summary, state_filter: str) -> bool:
-    state = state_of(summary)
-    return state in ("retrying", "dead") or (state == "scheduled" and state_filter != "all")
-
-
-def _operation(action: _Action, queue: str, summary: Summary) -> _Operation:
-    message, task = summary
-    message_id = message.info.message_id
-    if action == "delete":
-        return CancelMessage(queue, message_id)
-    if task.is_dead_letter:
-        return RetryDeadLetter(queue, message_id)
-    return RetryNow(queue, [(message_id, 1)]) if task.is_nacked else ChangeMessage(queue, message_id, delay_ms=0)
-
-
-async def _perform(
-    request: web.Request, steps: list[tuple[Summary, _Operation]], done: Counter[str], failed: Counter[str]
-) -> None:
-    """Submit the operations concurrently, and count their results in `done` and `failed`.
-
-    A `ClusterError` is raised only after all operations have ended.
-    """
-
-    async def perform(summary: Summary, operation: _Operation) -> None:
-        try:
-            await submit_with(submitter_of(request), reservation_of(request), None, operation, is_counted=True)
-        except Problem as problem:
-            failed[problem.document["title"]] += 1
-        else:
-            done[state_of(summary)] += 1
-
-    for error in await asyncio.gather(*(perform(*step) for step in steps), return_exceptions=True):
-        if error is not None:
-            raise error
-
-
 def _audit(request: web.Request, params: MatchingIn, count: int) -> None:
-    values = {"state": params.state, "task": params.task, "source": params.source, "messages": str(count)}
+    values = {"state": _state(params), "task": params.task, "source": params.source, "messages": str(count)}
     add_details(request, *(Detail(name, new=value) for name, value in values.items() if value))
-    if count:
-        keep_record(request)
 
 
 _QUEUE = "/v1/queues/{queue}"

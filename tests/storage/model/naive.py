@@ -6,6 +6,7 @@ It is slow and has no chunks. It is the executable specification that `storage.m
 from __future__ import annotations
 
 import copy
+from collections import Counter
 from collections.abc import Iterator
 from itertools import pairwise
 
@@ -34,6 +35,7 @@ from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey, RevokeAccessKey
 from trimaran.storage.operations.backup import MarkRestored, ResumeCluster
+from trimaran.storage.operations.bulk import ChangedInBulk, ChangeInBulk
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Forget, Keyed, Operation, Outcome
 from trimaran.storage.operations.filter_indexes import StepIndexing
@@ -152,6 +154,8 @@ class Naive:
                 return CurrentLevel(self.level)
             case PutQueue():
                 return self.put_queue(operation)
+            case ChangeInBulk():
+                return self.change_in_bulk(operation, actual)
             case SetOwner():
                 return self.owners.set(operation)
             case Transaction():
@@ -256,6 +260,21 @@ class Naive:
                 stale = [list(self.settle(queue, operation, claim)) for claim in operation.claims]
                 stale_per_claim = list(map(len, stale)) if any(stale) and len(stale) > 1 else []
                 return Settled([number for ids in stale for number in ids], stale_per_claim)
+
+    def change_in_bulk(self, operation: ChangeInBulk, actual: Outcome) -> Outcome:
+        if any(step.queue != operation.queue for _, step in operation.steps):
+            return Refused(refusals.MALFORMED)
+        if operation.queue not in self.queues:
+            return Refused(refusals.QUEUE_NOT_FOUND)
+        changed, refused = list[str](), list[str]()
+        for label, step in operation.steps:
+            restricted = replace(step, patterns=operation.patterns) if isinstance(step, RetryDeadLetter) else step
+            outcome = self.do(restricted, [], actual)
+            if isinstance(outcome, Refused):
+                refused.append(outcome.code)
+            else:
+                changed += [label] * getattr(outcome, "count", 1)
+        return ChangedInBulk(dict(Counter(changed)), dict(Counter(refused)), operation.position)
 
     def keyed(self, operation: Keyed, bodies: list[Body], actual: Outcome) -> Outcome:
         known = self.keys.recall(operation)

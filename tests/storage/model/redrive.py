@@ -191,13 +191,24 @@ class Redrives:
         assert step.upto > task.after or step.upto >= task.until_id - 1, "it gets on"
         assert step.upto < max(task.until_id, task.after + 1)
         wanted = FILTERS[task.operation.filter]
-        requested = [m for m in queue.messages if task.after < m.message_id <= step.upto and self.where(task, queue, m)]
+        scanned = [m for m in queue.messages if task.after < m.message_id <= step.upto]
+        previewed = [m for m in scanned if not self.is_later(task, queue, m)]
+        requested = [m for m in previewed if self.where(task, queue, m)]
         assert ids == [m.message_id for m in requested if wanted(m) and not m.token]
         assert step.held == sum(wanted(m) for m in requested if m.token)
-        scanned = [m for m in queue.messages if task.after < m.message_id <= step.upto]
         assert step.looked == len(scanned)
         if task.operation.selection != "all":
-            assert step.skipped == sum(wanted(m) for m in scanned if not self.where(task, queue, m))
+            assert step.skipped == sum(wanted(m) for m in previewed if not self.where(task, queue, m))
+
+    def is_later(self, task: Task, queue: Queue, message: Message) -> bool:
+        """Whether a message has arrived, died or become ready after the task's boundary."""
+        as_of_ms = task.started_ms if task.operation.as_of_ms is None else min(task.started_ms, task.operation.as_of_ms)
+        since_ms = message.dead.at_ms if self.is_dead_letter(queue, message) else message.ready_ms
+        return task.operation.selection != "all" and max(message.sent_ms, since_ms) > as_of_ms
+
+    def is_dead_letter(self, queue: Queue, message: Message) -> bool:
+        dead = None if message.redriven else message.dead
+        return dead is not None and (self._naive.queues.get(dead.queue) is not queue or message.state == "dead")
 
     def _look_back(self, task: Task, step: StepRedrive, ids: list[int]) -> None:
         places = list(dict.fromkeys((name, number) for name, number, _ in task.moved))
@@ -225,9 +236,7 @@ class Redrives:
         if not name and message.dead is not None and not message.redriven:
             name = message.dead.queue if may(task.operation, message.dead.queue) else ""
         here = next(known for known, each in self._naive.queues.items() if each is queue)
-        dead = None if message.redriven else message.dead
-        is_dead_letter = dead is not None and (dead.queue != here or message.state == "dead")
-        if task.operation.selection != "all" and not is_dead_letter:
+        if task.operation.selection != "all" and not self.is_dead_letter(queue, message):
             name = name if task.moves_ready and message.state != "delayed" else ""
         return "" if name == here and message.state != "dead" else name
 

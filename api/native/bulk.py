@@ -1,0 +1,147 @@
+"""What the routes that change many messages share: the boundary `as_of`, and changes that take effect once."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Annotated
+
+from aiohttp import web
+
+from trimaran.api.access.audit import is_not_done, keep_record
+from trimaran.api.gateway.submit import router_of, submit, submit_with, submitter_of
+from trimaran.api.http.fields import describe
+from trimaran.api.http.idempotency import read_request_key
+from trimaran.api.http.memory_budget import reservation_of
+from trimaran.api.http.problem import Problem, invalid
+from trimaran.api.http.request import queue_name
+from trimaran.api.openapi.route import in_query
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.levels import BULK_CHANGES_LEVEL
+from trimaran.storage.operations.bulk import Boundary, BulkStep, ChangedInBulk, ChangeInBulk, GetBoundary
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.retries import RetryNow
+from trimaran.storage.rules.bulk import count_outcomes
+
+_AS_OF = r"^([0-9]{1,15})-([0-9]{1,15})$"
+"""The syntax of a boundary: its cluster time, and its message id."""
+_AS_OF_IN = "The `as_of` of a dry run on this queue. No message that has begun to match since then is affected."
+AsOfIn = Annotated[str, describe(_AS_OF_IN, pattern=_AS_OF)]
+AsOfOut = Annotated[str, describe("Pass it to any bulk change of this queue. Omitted below cluster level 13.")]
+AS_OF = in_query("as_of", {"type": "string", "pattern": _AS_OF}, _AS_OF_IN)
+
+
+def parse_boundary(text: str | None, field: str) -> Boundary | None:
+    """Parse the `as_of` of a request, if it has one. Raises `Problem`."""
+    if text is None:
+        return None
+    parts = re.fullmatch(_AS_OF, text)
+    if parts is None:
+        raise invalid(field, "this is not the as_of of a dry run", "Pass that value unchanged, or omit it.")
+    return Boundary(int(parts[1]), int(parts[2]))
+
+
+def format_boundary(boundary: Boundary) -> str:
+    """Return the `as_of` of a response."""
+    return f"{boundary.at_ms}-{boundary.last_id}"
+
+
+def has_boundaries(request: web.Request) -> bool:
+    """Whether the shard of the request's queue has the level for boundaries and `ChangeInBulk`."""
+    return router_of(request).level_for(queue_name(request)) >= BULK_CHANGES_LEVEL
+
+
+async def read_boundary(request: web.Request) -> Boundary | None:
+    """Return the boundary for a dry run that begins now, or None if the cluster's level has none."""
+    if not has_boundaries(request):
+        return None
+    return (await submit(request, GetBoundary(queue_name(request)), is_counted=True)).outcome
+
+
+async def read_start_ms(request: web.Request) -> int:
+    """Return the cluster time at which the request was first sent. A retry with its key gets the same time."""
+    return (await submit(request, RetryNow(queue_name(request), []))).outcome.now_ms
+
+
+class BulkChange:
+    """The parts of one request's change, which are applied one after another.
+
+    `changed` counts the changed messages by label, and `refused` the refused steps by refusal code.
+    """
+
+    def __init__(self, request: web.Request) -> None:
+        self._request = request
+        self._parts = 0
+        self.changed = Counter[str]()
+        self.refused = Counter[str]()
+
+    async def scan(self, query: Returns[OutcomeT]) -> OutcomeT | None:
+        """Run a query for the next part, or return None if the queue is gone.
+
+        The caller then applies an empty part. That gives a retry its stored outcome, and any other request an error.
+        """
+        try:
+            return (await submit(self._request, query, is_counted=True)).outcome
+        except Problem as problem:
+            if problem.document["status"] == 404 and has_boundaries(self._request):
+                return None
+            raise
+
+    async def apply(self, steps: list[tuple[str, BulkStep]], position: bytes) -> bytes:
+        """Apply the next part, and return the position at which to continue.
+
+        If an earlier attempt of the request has applied this part, its counts and its position are used instead.
+        """
+        request = self._request
+        self._parts += 1
+        if not has_boundaries(request):
+            await self._apply_separately(steps)
+            return position
+        reply = await submit_with(
+            submitter_of(request),
+            reservation_of(request),
+            await read_request_key(request),
+            ChangeInBulk(queue_name(request), steps, position),
+            piece=self._parts,
+            is_counted=True,
+        )
+        self._count(reply.outcome)
+        return reply.outcome.position
+
+    async def _apply_separately(self, steps: list[tuple[str, BulkStep]]) -> None:
+        """Submit each step without a key, below `BULK_CHANGES_LEVEL`. An error is raised after all steps have ended."""
+        submitter = submitter_of(self._request).already_counted()
+
+        async def apply_step(label: str, step: BulkStep) -> None:
+            reply = await submitter.submit(reservation_of(self._request), step, b"", None)
+            self._count(count_outcomes([(label, reply.outcome)], b""))
+
+        for error in await asyncio.gather(*(apply_step(*each) for each in steps), return_exceptions=True):
+            if error is not None:
+                raise error
+
+    def _count(self, outcome: ChangedInBulk) -> None:
+        self.changed.update(outcome.changed)
+        self.refused.update(outcome.refused)
+
+    @contextmanager
+    def recording(self) -> Iterator[None]:
+        """Keep the audit record if anything may have changed, and report a partial change as an unknown outcome."""
+        try:
+            yield
+        except ClusterError as error:
+            if not is_not_done(error):
+                keep_record(self._request)
+            if self.changed:
+                raise ClusterError("unknown", error.detail) from error
+            raise
+        except asyncio.CancelledError:  # the client has disconnected, and operations may be in flight
+            keep_record(self._request)
+            raise
+        finally:
+            if self.changed:
+                keep_record(self._request)
