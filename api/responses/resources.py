@@ -296,6 +296,7 @@ class PreviewOut(TypedDict):
     complete: bool
     after: int
     skipped: NotRequired[int]
+    as_of: NotRequired[str]
 
 
 class RedrivesOut(TypedDict):
@@ -311,6 +312,7 @@ class MatchingOut(TypedDict):
     failed: dict[str, int]
     last_id: int
     cursor: str | None
+    as_of: NotRequired[str]
 
 
 class PlacedOut(TypedDict):
