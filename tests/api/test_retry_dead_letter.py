@@ -130,7 +130,7 @@ async def test_cli_reason_is_exact_and_suggests_the_prefix_flag(node, capsys):
     prefix = await cli(node, capsys, "redrive", "start", "dead", "--reason-prefix", "GatewayTimeout", "--dry-run")
     assert prefix.splitlines() == [
         "3 would move to q",
-        "To leave out dead letters with later ids, replace --dry-run with --last-id 3",
+        "To leave out later dead letters, replace --dry-run with --as-of 1700000000000-3",
     ]
 
 

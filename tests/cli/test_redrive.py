@@ -38,7 +38,7 @@ async def test_redrive_inspects_and_moves_dead_letters_and_is_undone(
         code, output, _ = await shell("reasons", "dead")
         assert code == 0
         assert output.index("no wind") < output.index("no fuel")
-        hint = "To leave out dead letters with later ids, replace --dry-run with --last-id 3\n"
+        hint = "To leave out later dead letters, replace --dry-run with --as-of 1700000000000-3\n"
         assert await shell("start", "dead", "--source", "cars", "--dry-run") == (0, "1 would move to cars\n", hint)
         for reason in ("no hope", ""):
             assert (await shell("start", "dead", "--reason", reason, "--dry-run"))[1] == "nothing would move\n"

@@ -103,7 +103,9 @@ def test_task_call_and_retry_of_dramatiq(cluster):
     assert rows(cluster, "state=scheduled") == ["sync(7, full=true)"]
     (retry,) = cluster.request("GET", f"/v1/queues/{QUEUE}/browse?state=retrying")["messages"]
     assert retry["last_error"] == "ConnectionError: the CRM is down"
-    assert cluster.request("POST", f"/v1/queues/{QUEUE}/retry-matching", {})["messages"] == {"retrying": 1}
+    assert cluster.request("POST", f"/v1/queues/{QUEUE}/retry-matching", {"state": "all"})["messages"] == {
+        "retrying": 1
+    }
     assert rows(cluster, "state=ready") == ["sync(7, full=true)"]
 
 

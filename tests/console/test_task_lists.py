@@ -240,9 +240,10 @@ async def test_matching_change_that_is_interrupted_offers_to_continue(node):
 
 
 async def test_matching_change_that_is_repeated_with_its_key_spares_newer_messages(node):
-    for deleted in ({"ready": 1}, {}):
+    for _ in range(2):
         await send(node, "jobs", call("sync"))
-        assert (await ask(node, "POST", f"{JOBS}/delete-matching", {}, Idempotency_Key="k"))["messages"] == deleted
+        deleted = await ask(node, "POST", f"{JOBS}/delete-matching", {"state": "all"}, Idempotency_Key="k")
+        assert deleted["messages"] == {"ready": 1}
         node.client.pass_time(1)
     assert await ids(node, "all") == [2]
 
@@ -255,7 +256,7 @@ async def test_matching_retry_does_not_repeat_a_message_that_fails_again(node, s
     await ask(node, "POST", f"{JOBS}/nack", {"receipts": await receipts(node, "jobs"), "delay_ms": HOUR_MS})
     second = await ask(node, "POST", f"{JOBS}/retry-matching", params | {"cursor": first["cursor"]})
     assert (first["messages"], second["messages"], second["cursor"]) == ({"retrying": 2}, {"retrying": 1}, None)
-    assert (await ask(node, "POST", f"{JOBS}/retry-matching", {"cursor": "7"})).status == 400
+    assert (await ask(node, "POST", f"{JOBS}/retry-matching", params | {"cursor": "7"})).status == 400
 
 
 async def test_retry_of_one_message_ends_its_backoff_but_no_other_delay(node, shell):

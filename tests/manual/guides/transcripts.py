@@ -13,7 +13,7 @@ from tests.manual.guides.runner import blocks
 from tests.waiting import WAIT_TIMEOUT_S
 
 _STEP = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
-_TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
+_TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z|(?<=--as-of )\d+")
 
 
 def steps(page: str) -> list[tuple[str, str]]:
