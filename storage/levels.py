@@ -125,6 +125,11 @@ CONTINUING_LOSSES_LEVEL = 12
 SENDERS_LEVEL = 13
 """A message and its note record the access key that sent the message (`storage.records.messages.ChunkWithSender`)."""
 
+SIGN_OUTS_LEVEL = 13
+"""Console sessions that were ended by signing out are recorded (`storage.rules.sign_outs`)."""
+TRUST_SALTS_LEVEL = 13
+"""A trust that is added to a key admits no earlier temporary key (`storage.records.clients.SaltedAccessKey`)."""
+
 UNLIMITED_RETENTION_LEVEL = 13
 """A `retention_ms` of 0 keeps messages until they are acked. It is the default (`storage.settings`)."""
 USED_IDS_LEVEL = 13

@@ -81,6 +81,7 @@ from trimaran.storage.operations.shards.operations import (
     Fence,
     PutShardMap,
 )
+from trimaran.storage.operations.sign_outs import SignOut
 from trimaran.storage.operations.timers import RunTimers, SetCalendar
 from trimaran.storage.operations.topics import TopicOperation
 from trimaran.storage.operations.transactions import Transaction
@@ -110,6 +111,7 @@ from trimaran.storage.rules.receive import deactivate, receive
 from trimaran.storage.rules.retries import retry_now
 from trimaran.storage.rules.send import send
 from trimaran.storage.rules.settle import end_leases, settle
+from trimaran.storage.rules.sign_outs import sign_out
 from trimaran.storage.rules.timers import run_timers
 from trimaran.storage.rules.transactions import transact
 from trimaran.storage.rules.upgrades import adopt_migration, raise_level
@@ -314,6 +316,8 @@ def _dispatch_management(work: UnitOfWork, operation: Management) -> Outcome:
         return change_in_bulk(work, operation, _dispatch_management)
     if isinstance(operation, SetOwner):
         return set_owner(work, operation)
+    if isinstance(operation, SignOut):
+        return sign_out(work, operation)
     return access_keys.apply(work, operation)
 
 

@@ -230,9 +230,8 @@ async def identify(request: web.Request, right: Right) -> Grant:
                 "Make your client omit that header (in Python's websocket-client: suppress_origin=True), or use a "
                 f"key. {keyless_remedy()}",
             )
-        callers = keyless_callers(request.app[SETTINGS].local_same_user)
         raise _unauthorized(
-            f"There are no access keys yet. Until there are, a node serves only {callers}.", keyless_remedy()
+            f"There are no access keys yet. Until there are, a node serves only {keyless_callers()}.", keyless_remedy()
         )
     authorization = request.headers.get("Authorization", "")
     scheme = authorization.partition(" ")[0].lower()

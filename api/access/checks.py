@@ -6,6 +6,7 @@ import contextlib
 import ipaddress
 import os
 import re
+import sys
 from functools import lru_cache
 
 from aiohttp import web
@@ -79,16 +80,15 @@ def is_from_browser(request: web.Request) -> bool:
 
 
 def _is_local_peer(request: web.Request) -> bool:
-    """Whether the connection comes from a program on this machine, and was not forwarded by a service mesh's sidecar.
+    """Whether the connection comes from a program on this machine that runs as the node's user or as root.
 
-    A sidecar that forwards TCP adds no HTTP header. Some sidecars, such as Consul's, also connect from 127.0.0.1, and
-    so look exactly like a local program. To exclude such sidecars, the setting `local_same_user` requires the
-    connecting process to run as the same user as this process, or as root. Root is allowed because `kubectl
-    port-forward` connects through the container runtime, which runs as root.
+    This also keeps out a service mesh's sidecar, which may connect from 127.0.0.1 and add no header. Root is allowed
+    because `kubectl port-forward` connects through the container runtime, which runs as root.
     """
     if not _is_local_address(request.remote or ""):
         return False
-    return not request.app[SETTINGS].local_same_user or peer_uid(request.transport) in (0, os.geteuid())
+    # Only Linux names a peer's user. Other systems run no node, except the one in memory of `trimaran.testing`.
+    return sys.platform != "linux" or peer_uid(request.transport) in (0, os.geteuid())
 
 
 def _has(request: web.Request, names: tuple[istr, ...]) -> bool:

@@ -33,9 +33,9 @@ UNUSED = (
 _log = structlog.get_logger()
 
 
-def keyless_callers(same_user: bool = False) -> str:
+def keyless_callers() -> str:
     """Describe the callers that a cluster without access keys serves."""
-    programs = "programs of its own user or root" if same_user else "programs"
+    programs = "programs of its own user or root"
     if in_container():
         return f"{programs} inside its container, to which the host is another machine"
     return f"{programs} on the same machine that connect to a loopback address or to localhost"

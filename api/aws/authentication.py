@@ -23,7 +23,7 @@ from trimaran.api.access.sigv4 import SignatureClaim, SignatureError
 from trimaran.api.aws.errors import AwsError, common, sns, sqs
 from trimaran.api.aws.names import Location
 from trimaran.api.http.memory_budget import reservation_of
-from trimaran.api.http.request import SETTINGS, read_bytes
+from trimaran.api.http.request import read_bytes
 from trimaran.storage.rights import Need
 
 
@@ -56,8 +56,7 @@ async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[S
     if not known.keys:
         if is_local(request):
             return Sender(Grant(None, None, known.throttle, known.changed_index), None), await read_bytes(request)
-        callers = keyless_callers(request.app[SETTINGS].local_same_user)
-        message = f"Access denied: the cluster has no access keys, so a node serves only {callers}."
+        message = f"Access denied: the cluster has no access keys, so a node serves only {keyless_callers()}."
         raise common("AccessDeniedException", f"{message} {keyless_remedy()}")
     signed = http_request(request, b"")
     claim = sigv4.read(signed)

@@ -101,6 +101,8 @@ class Call(msgspec.Struct, frozen=True):
     url_token: str = ""
     """The `Token` of an unsigned GET, which an SNS endpoint has instead of an access key."""
     unrestricted_submit: Callable[[], Submit] | None = None
+    has_key: bool = False
+    """Whether the client has an access key. It has none in a cluster without keys."""
 
     def with_all_rights(self) -> Call:
         """Return this call without the checks of its access key, for a step that a verified token allows."""

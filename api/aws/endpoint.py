@@ -298,6 +298,7 @@ def call_factory(request: web.Request, grant: Grant, service: str, action: str) 
         location=location,
         is_for_dotnet=_is_from_dotnet(request) and not settings.sns_certificate_url_for_dotnet,
         url_token=request.query["Token"] if grant is ANONYMOUS.grant else "",
+        has_key=grant.key is not None,
     )
 
     def new_call(reservation: Reservation, invocation: Invocation, audited: web.Request | None = None) -> Call:

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from trimaran.api.access import authentication
-from trimaran.api.console.access import COOKIE, cookie_path, own_cookie, set_session_cookie
+from trimaran.api.console.access import COOKIE, cookie_path, end_session, own_cookie, set_session_cookie
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
@@ -65,12 +65,13 @@ async def post(visit: Visit) -> web.Response:
 
 
 async def sign_out(visit: Visit) -> web.Response:
-    """Delete the session cookies.
+    """End the session, and delete its cookies. If the cluster cannot record that, they stay for another attempt.
 
     Each cluster has its own cookie, whose name is `COOKIE` followed by the cluster's id. If this node does not know
     that name, `own_cookie` returns just `COOKIE`. That prefix matches the cookies of all clusters on this host, so all
     of those cookies are deleted.
     """
+    await end_session(visit.request)
     response = visit.redirect("/console/sign-in")
     own = own_cookie(visit.request)
     for name in (COOKIE, *(each for each in visit.request.cookies if each.startswith(own))):

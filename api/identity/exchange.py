@@ -44,7 +44,7 @@ def issue(app: web.Application, stored: records.AccessKey, identity: Identity, l
     # Put the digest of the `Trust` that the token matches into the temporary key's id. The temporary key then stays
     # valid if a different trust is removed from the stored key.
     names_trust = stored.revision or len(stored.trusts) > 1
-    trust = next(filter(identity.matches, stored.trusts)).digest if names_trust else b""
+    trust = stored.digest_of(next(filter(identity.matches, stored.trusts))) if names_trust else b""
     return derive(app[KEYS].open(stored), holder, math.ceil(time.time() + lifetime_s), trust)
 
 

@@ -120,11 +120,3 @@ class GatewaySettings(ReplicaProcessSettings, frozen=True, kw_only=True):
             "reach --http then has full access.",
         ),
     ] = False
-    local_same_user: Annotated[
-        bool,
-        setting(
-            Group.ACCESS,
-            "While no access key exists, serve only the local programs of the node's own user and of root. This keeps "
-            "out a proxy that runs as another user, such as a service mesh's sidecar. Needs Linux.",
-        ),
-    ] = False

@@ -232,7 +232,7 @@ def _problem(refusal: Refused) -> Problem:
 # --- responses --------------------------------------------------------------------------------------------------------
 
 
-def _task(task: RedriveTask) -> RedriveOut:
+def _task(request: web.Request, task: RedriveTask) -> RedriveOut:
     redrive = task.redrive
     out = RedriveOut(
         task=redrive.task,
@@ -252,7 +252,8 @@ def _task(task: RedriveTask) -> RedriveOut:
         out.undoes = redrive.undoes
     else:
         out.to = redrive.to or None
-        out.filter = {name: json.loads(text) for name in _FILTERS_ON if (text := getattr(redrive.filter, name))}
+        if request[GRANT].may(Right.READ, task.queue):  # a filter quotes reasons and bodies
+            out.filter = {name: json.loads(text) for name in _FILTERS_ON if (text := getattr(redrive.filter, name))}
         out.destinations = _destinations(redrive)
     if redrive.rate is not None:
         out.rate = {name: getattr(redrive.rate, name) for name in Rate.__struct_fields__}
@@ -307,7 +308,7 @@ async def start_redrive(request: web.Request) -> web.Response:
         last_id = boundary.last_id if params.last_id is None else min(params.last_id, boundary.last_id)
         start = msgspec.structs.replace(start, last_id=last_id, as_of_ms=boundary.at_ms)
     started = (await submit(request, start, as_problem=_problem)).outcome
-    return respond(request, _task(started), 201)
+    return respond(request, _task(request, started), 201)
 
 
 async def _preview(request: web.Request, wanted: PreviewRedrive, boundary: Boundary | None) -> web.Response:
@@ -356,19 +357,19 @@ def _retry_problem(retry: RetryDeadLetter, refusal: Refused) -> Problem:
 async def list_redrives(request: web.Request) -> web.Response:
     """List a queue's latest redrive tasks, newest first."""
     (found, _), headers = await query(request, ListRedrives(queue_name(request)))
-    return respond(request, RedrivesOut([_task(task) for task in found.tasks]), headers=headers)
+    return respond(request, RedrivesOut([_task(request, task) for task in found.tasks]), headers=headers)
 
 
 async def get_redrive(request: web.Request) -> web.Response:
     """Get a redrive task's progress or result."""
     (task, _), headers = await query(request, GetRedrive(queue_name(request), _task_number(request)))
-    return respond(request, _task(task), headers=headers)
+    return respond(request, _task(request, task), headers=headers)
 
 
 async def cancel_redrive(request: web.Request) -> web.Response:
     """Cancel a redrive task. Messages that it has moved stay moved."""
     task = (await submit(request, CancelRedrive(queue_name(request), _task_number(request)))).outcome
-    return respond(request, _task(task))
+    return respond(request, _task(request, task))
 
 
 async def undo_redrive(request: web.Request) -> web.Response:
@@ -377,7 +378,7 @@ async def undo_redrive(request: web.Request) -> web.Response:
     number = _task_number(request)
     rate = _checked_rate((await read_either(request, UndoIn, UndoIn)).rate)
     task = (await submit(request, StartRedrive(queue, rate=rate, undo=number), as_problem=_problem)).outcome
-    return respond(request, _task(task), 201)
+    return respond(request, _task(request, task), 201)
 
 
 async def group_dead_letters(request: web.Request) -> web.Response:

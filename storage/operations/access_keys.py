@@ -20,7 +20,15 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
-from trimaran.storage.records import AccessKey, EditedAccessKey, ExtendedAccessKey, KeyGrant, Quota, Trust
+from trimaran.storage.records import (
+    AccessKey,
+    EditedAccessKey,
+    ExtendedAccessKey,
+    KeyGrant,
+    Quota,
+    SaltedAccessKey,
+    Trust,
+)
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import (
     ADMIN,
@@ -182,11 +190,17 @@ class EditedAccessKeyList(AccessKeyList, frozen=True, tag=203):
     keys: Sequence[EditedAccessKey]
 
 
+class SaltedAccessKeyList(AccessKeyList, frozen=True, tag=262):
+    """The form of `AccessKeyList` that is returned if any key is a `SaltedAccessKey`."""
+
+    keys: Sequence[SaltedAccessKey]
+
+
 class EmptiedAccessKeyList(AccessKeyList, frozen=True, tag=204):
     """The `AccessKeyList` of a cluster that once had access keys, and has none now because all were revoked."""
 
 
 AccessKeyOperation = CreateAccessKey | EditAccessKey | RevokeAccessKey
 AccessKeyQuery = ListAccessKeys
-_AnyKeyList = AccessKeyList | ExtendedAccessKeyList | EditedAccessKeyList | EmptiedAccessKeyList
+_AnyKeyList = AccessKeyList | ExtendedAccessKeyList | EditedAccessKeyList | SaltedAccessKeyList | EmptiedAccessKeyList
 AccessKeyOutcome = AccessKeyCreated | ExtendedAccessKeyCreated | AccessKeyEdited | _AnyKeyList

@@ -69,6 +69,7 @@ from trimaran.storage.operations.search import SearchOutcome, SearchQuery
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import EndLeases, Settled, SettleOperation
 from trimaran.storage.operations.shards.operations import ShardOperation, ShardOutcome, ShardQuery
+from trimaran.storage.operations.sign_outs import GetSignOuts, SignOut, SignOutList
 from trimaran.storage.operations.stuck import StuckOutcome, StuckQuery
 from trimaran.storage.operations.tags import check_tags
 from trimaran.storage.operations.timers import RunTimers, SetCalendar, TimersRun
@@ -114,6 +115,7 @@ Management = (
     | RegistrationOperation
     | QuotaOperation
     | AccessKeyOperation
+    | SignOut
     | PushOperation
     | RetryNow
     | ChangeInBulk
@@ -211,6 +213,7 @@ Query = (
     | RegistrationQuery
     | QuotaQuery
     | AccessKeyQuery
+    | GetSignOuts
     | SearchQuery
     | StuckQuery
     | FindIdempotencyKey
@@ -260,6 +263,7 @@ Outcome = (
     | RegistrationOutcome
     | QuotaOutcome
     | AccessKeyOutcome
+    | SignOutList
     | SearchOutcome
     | StuckOutcome
     | CurrentLevel

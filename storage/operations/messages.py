@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage.instants import Instant
+from trimaran.storage.levels import SENDERS_LEVEL
 from trimaran.storage.limits import (
     HOLD_MS_MAX,
     ID_END,
@@ -110,6 +111,15 @@ class ExplainMessage(Returns["Reasons"], frozen=True, tag=38):
     """Explain why a message is not being delivered."""
 
     traits = Traits(Right.LOOK, Scope.QUEUE)
+
+    queue: str
+    message_id: int
+
+
+class GetSender(Returns["MessageSender"], frozen=True, tag=263):
+    """Get the access key that sent a message, which may have moved to another queue."""
+
+    traits = Traits(Right.LOOK, Scope.QUEUE, level=SENDERS_LEVEL)
 
     queue: str
     message_id: int
@@ -224,6 +234,12 @@ class MessageStatus(msgspec.Struct, array_like=True, frozen=True, tag=56):
         return self.final_state is not None or self.state == "dead"
 
 
+class MessageSender(msgspec.Struct, array_like=True, frozen=True, tag=263):
+    """The id of the access key that sent a message; empty if it is not recorded, or the message is gone."""
+
+    sender: str
+
+
 class Reason(msgspec.Struct, array_like=True, frozen=True):
     """A reason why a message is not delivered."""
 
@@ -243,5 +259,7 @@ class Reasons(msgspec.Struct, array_like=True, frozen=True, tag=36):
 
 
 MessageOperation = ChangeMessage | CancelMessage
-MessageQuery = Browse | GetMessage | FindMessages | GetHistory | ExplainMessage | AwaitCompletion
-MessageOutcome = MessageList | MessageWithTraceback | MessageHistory | HistoryWithTraceback | Reasons | MessageStatus
+MessageQuery = Browse | GetMessage | FindMessages | GetHistory | ExplainMessage | AwaitCompletion | GetSender
+MessageOutcome = (
+    MessageList | MessageWithTraceback | MessageHistory | HistoryWithTraceback | Reasons | MessageStatus | MessageSender
+)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.access_keys import (
@@ -9,7 +11,9 @@ from trimaran.storage.operations.access_keys import (
     EditedAccessKeyList,
     EmptiedAccessKeyList,
     ExtendedAccessKeyList,
+    SaltedAccessKeyList,
 )
+from trimaran.storage.operations.sign_outs import PRINCIPAL_BYTES_MAX, GetSignOuts, SignOutList
 from trimaran.storage.work import usage
 
 
@@ -26,8 +30,17 @@ def answer(state: State) -> AccessKeyList:
     quotas = list(usage.table(state).values())
     if (summary := state.get(keys.ACCESS)) and isinstance(records.decode_access(summary), records.EmptiedAccessSummary):
         return EmptiedAccessKeyList([], changed_index, quotas)
+    if any(isinstance(key, records.SaltedAccessKey) for key in found):
+        salted = [records.SaltedAccessKey(*msgspec.structs.astuple(key)) for key in found]
+        return SaltedAccessKeyList(salted, changed_index, quotas)
     if any(key.revision for key in found):
         return EditedAccessKeyList(found, changed_index, quotas)
     if any(key.more_grants or key.trusts for key in found):
         return ExtendedAccessKeyList([key.extended() for key in found], changed_index, quotas)
     return AccessKeyList([key.shortest() for key in found], changed_index, quotas)
+
+
+def sign_outs(state: State, query: GetSignOuts) -> SignOutList:
+    """Return the console sessions that a principal has ended."""
+    found = state.get(keys.SIGN_OUTS + query.principal.encode()[:PRINCIPAL_BYTES_MAX])
+    return SignOutList(records.SignOuts() if found is None else records.decode_sign_outs(found))

@@ -20,6 +20,7 @@ from trimaran.storage.operations.retries import FindRetries
 from trimaran.storage.operations.schedules import ScheduleQuery
 from trimaran.storage.operations.search import SearchQuery
 from trimaran.storage.operations.shards.operations import GetPlacement, GetShardMap, GetUsedIds, ListNames, ListPart
+from trimaran.storage.operations.sign_outs import GetSignOuts
 from trimaran.storage.operations.stuck import StuckQuery
 from trimaran.storage.operations.topics import TopicQuery
 from trimaran.storage.operations.workflows.queries import WorkflowQuery
@@ -91,4 +92,6 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
         return quotas.answer(state), b""
     if isinstance(query, SearchQuery):
         return search.answer(state, query), b""
+    if isinstance(query, GetSignOuts):
+        return access_keys.sign_outs(state, query), b""
     return access_keys.answer(state), b""

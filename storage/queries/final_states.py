@@ -9,8 +9,10 @@ from trimaran.storage.lookup import find_message, find_queue, state_of
 from trimaran.storage.operations.messages import (
     AwaitCompletion,
     FinalState,
+    GetSender,
     HistoryWithTraceback,
     MessageHistory,
+    MessageSender,
     MessageStatus,
 )
 from trimaran.storage.operations.refusals import MESSAGE_NOT_FOUND, QUEUE_NOT_FOUND, RESULT_FORBIDDEN, Refused
@@ -65,6 +67,19 @@ def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
         return MessageStatus(message_id, "", "", text, final_state)
     dead = found[2].dead if found[2].due_ms == DEAD else None
     return MessageStatus(message_id, state_of(found[2]), "" if dead is None else dead.reason, text)
+
+
+def sender_of(state: State, query: GetSender) -> MessageSender | Refused:
+    """Return the recorded sender of a message, from the queue that holds it now."""
+    queue = find_queue(state, query.queue)
+    if queue is None:
+        return Refused(QUEUE_NOT_FOUND)
+    found = find_message(state, queue, query.message_id)
+    if found is None:
+        final = _final_state(state, queue, query.message_id)
+        if final.queue and final.state != DELETED and (target := find_queue(state, final.queue)) is not None:
+            found = find_message(state, target, final.message_id)
+    return MessageSender("" if found is None else found[1].sender)
 
 
 def is_foreign(sender: str, asking: str) -> bool:

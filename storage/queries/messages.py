@@ -19,6 +19,7 @@ from trimaran.storage.operations.messages import (
     FindMessages,
     GetHistory,
     GetMessage,
+    GetSender,
     MessageInfo,
     MessageList,
     MessageQuery,
@@ -50,6 +51,10 @@ def answer(state: State, query: MessageQuery) -> tuple[Outcome, bytes]:
             if not 0 <= query.message_id < ID_END:
                 return Refused(MALFORMED), b""
             return _inspect(state, query)
+        case GetSender():
+            if not 0 <= query.message_id < ID_END:
+                return Refused(MALFORMED), b""
+            return final_states.sender_of(state, query), b""
         case AwaitCompletion():
             if not 0 <= query.message_id < ID_END or len(query.key.encode()) > KEY_BYTES_MAX:
                 return Refused(MALFORMED), b""

@@ -23,10 +23,19 @@ def reason_type(reason: str) -> str:
 
     For any other reason, return its first line with a placeholder for each number, id and email address.
     """
+    return exception_type(reason) or _WORD.sub(_masked, _main_line(reason))[:TYPE_CHARACTERS_MAX]
+
+
+def exception_type(reason: str) -> str:
+    """Return the exception type that a reason starts with, or that its Python traceback ends with; empty if none."""
+    exception = _EXCEPTION.match(_main_line(reason)[:TYPE_CHARACTERS_MAX])
+    return "" if exception is None or _SERIAL_NUMBER.search(exception[0]) else exception[0]
+
+
+def _main_line(reason: str) -> str:
     lines = reason.strip().splitlines() or [""]
-    line = (lines[-1] if lines[0].startswith(_TRACEBACK) else lines[0])[:READ_CHARACTERS].strip()
-    exception = _EXCEPTION.match(line[:TYPE_CHARACTERS_MAX])
-    if exception is not None and not _SERIAL_NUMBER.search(exception[0]):
-        return exception[0]
-    masked = _WORD.sub(lambda word: PLACEHOLDER if _VARIABLE.search(word[0]) else word[0], line)
-    return masked[:TYPE_CHARACTERS_MAX]
+    return (lines[-1] if lines[0].startswith(_TRACEBACK) else lines[0])[:READ_CHARACTERS].strip()
+
+
+def _masked(word: re.Match[str]) -> str:
+    return PLACEHOLDER if _VARIABLE.search(word[0]) else word[0]

@@ -78,6 +78,7 @@ types may not, because stores of older releases are decoded with them.
     Vh NAME              PushTarget the HTTP endpoint to which the queue's messages are delivered
     Vg                   u64        the last version that was given to a change of a push target
     Vw RESOURCE          ResourceOwner  the definitions file or the application that manages a resource
+    Vx PRINCIPAL         SignOuts   the console sessions that an access key or its holder has ended
     W                    Migration  present only in a state that was migrated from store format 2
     S                    SigningKey the key that signs SNS notifications, if it was created at level 8
     Ss                   [SealedSigningKey]  the later signing keys and the replaced certificates, oldest first
@@ -166,7 +167,9 @@ from trimaran.storage.records.clients import (
     KeyGrant,
     Quota,
     Registration,
+    SaltedAccessKey,
     Session,
+    SignOuts,
     Trust,
     Usage,
     decode_access,
@@ -177,6 +180,7 @@ from trimaran.storage.records.clients import (
     decode_quotas,
     decode_registration,
     decode_session,
+    decode_sign_outs,
     decode_usage,
 )
 from trimaran.storage.records.messages import (
@@ -295,11 +299,13 @@ __all__ = [
     "RetentionStart",
     "Routed",
     "Routes",
+    "SaltedAccessKey",
     "Schedule",
     "SealedSigningKey",
     "Segment",
     "Session",
     "Shard",
+    "SignOuts",
     "SigningKey",
     "Subscription",
     "Topic",
@@ -334,6 +340,7 @@ __all__ = [
     "decode_sealed_signing_keys",
     "decode_session",
     "decode_shard",
+    "decode_sign_outs",
     "decode_signing_key",
     "decode_subscription",
     "decode_topic",

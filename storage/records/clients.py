@@ -81,7 +81,7 @@ class Trust(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def digest(self) -> bytes:
-        """A short hash of this trust. A temporary key that is issued under this trust has the hash in its id."""
+        """A short hash of this trust."""
         return hashlib.blake2b(msgspec.msgpack.encode(self), digest_size=4).digest()
 
     def covers(self, other: Trust) -> bool:
@@ -116,12 +116,16 @@ class AccessKey(msgspec.Struct, array_like=True, frozen=True):
         """The number of times that the key has been edited. It is above 0 only in the subclass `EditedAccessKey`."""
         return 0
 
+    def digest_of(self, trust: Trust) -> bytes:
+        """Return the digest that a temporary key has in its id, if it is issued under one of this key's trusts."""
+        return trust.digest
+
     def admits(self, digest: bytes) -> bool:
-        """Whether a temporary key is still valid, given the `Trust.digest` of the trust under which it was issued.
+        """Whether a temporary key is still valid, given the `digest_of` the trust under which it was issued.
 
         Pass an empty `digest` if the temporary key's id does not say under which trust the key was issued.
         """
-        return any(not digest or trust.digest == digest for trust in self.trusts)
+        return any(not digest or self.digest_of(trust) == digest for trust in self.trusts)
 
     @property
     def grants(self) -> tuple[KeyGrant, ...]:
@@ -175,6 +179,31 @@ class EditedAccessKey(ExtendedAccessKey, frozen=True):
         return self if self.revision else self.extended().shortest()
 
 
+class SaltedAccessKey(EditedAccessKey, frozen=True):
+    """An access key to which an edit has added a trust. Written from level 13 on."""
+
+    salts: list[int] = []
+    """For each trust, the revision that added it; 0 if the key has had it since its creation, or since level 12."""
+
+    def digest_of(self, trust: Trust) -> bytes:
+        salt = self.salts[self.trusts.index(trust)] if self.salts else 0
+        return hashlib.blake2b(trust.digest + salt.to_bytes(8), digest_size=4).digest() if salt else trust.digest
+
+
+class SignOuts(msgspec.Struct, array_like=True, frozen=True):
+    """The console sessions that one principal has ended. A session is its expiry, in seconds since 1970, and an id."""
+
+    last_ms: Instant = 0
+    """The time of the last sign-out."""
+    ended_until_s: int = 0
+    """Every session that expires at or before this time has ended."""
+    sessions: list[tuple[int, bytes]] = []
+
+    def has_ended(self, until_s: int, session: bytes) -> bool:
+        """Whether a session has ended."""
+        return until_s <= self.ended_until_s or (until_s, session) in self.sessions
+
+
 class Quota(msgspec.Struct, array_like=True, frozen=True):
     """Limits for the names that match `pattern`, or for the access key with that id. 0 means unlimited."""
 
@@ -215,7 +244,8 @@ decode_session = msgspec.msgpack.Decoder(Session).decode
 decode_outcomes = msgspec.msgpack.Decoder(list[bytes]).decode
 decode_idempotency_record = msgspec.msgpack.Decoder(IdempotencyRecord).decode
 _decode_access = msgspec.msgpack.Decoder(EmptiedAccessSummary).decode
-decode_extended_access_key = msgspec.msgpack.Decoder(EditedAccessKey).decode
+_decode_salted_access_key = msgspec.msgpack.Decoder(SaltedAccessKey).decode
+decode_sign_outs = msgspec.msgpack.Decoder(SignOuts).decode
 decode_quotas = msgspec.msgpack.Decoder(list[Quota]).decode
 decode_usage = msgspec.msgpack.Decoder(Usage).decode
 decode_registration = msgspec.msgpack.Decoder(Registration).decode
@@ -225,6 +255,12 @@ def decode_access(record: bytes | memoryview) -> AccessSummary:
     """Decode an `AccessSummary` or an `EmptiedAccessSummary`. Encoding the result gives the same bytes."""
     found = _decode_access(record)
     return found if found.all_revoked else AccessSummary(found.keys, found.admins, found.changed_index)
+
+
+def decode_extended_access_key(record: bytes) -> EditedAccessKey:
+    """Decode an access key of any form, with all fields that an edit needs."""
+    key = _decode_salted_access_key(record)
+    return key if key.salts else EditedAccessKey(*msgspec.structs.astuple(key)[:-1])
 
 
 def decode_access_key(record: bytes | memoryview) -> AccessKey:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
-from trimaran.storage.levels import KEY_EDITS_LEVEL
+from trimaran.storage.levels import KEY_EDITS_LEVEL, TRUST_SALTS_LEVEL
 from trimaran.storage.limits import ACCESS_KEYS_MAX, ACCESS_TRUSTS_MAX
 from trimaran.storage.operations.access_keys import (
     AccessKeyCreated,
@@ -34,7 +34,14 @@ from trimaran.storage.operations.refusals import (
     MALFORMED,
     Refused,
 )
-from trimaran.storage.records import AccessSummary, EditedAccessKey, EmptiedAccessSummary, ExtendedAccessKey, Trust
+from trimaran.storage.records import (
+    AccessSummary,
+    EditedAccessKey,
+    EmptiedAccessSummary,
+    ExtendedAccessKey,
+    SaltedAccessKey,
+    Trust,
+)
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -87,6 +94,8 @@ def edit_access_key(work: UnitOfWork, operation: EditAccessKey) -> Outcome:
         if bool(operation.trusts) != bool(old.trusts):
             return Refused(ACCESS_KEY_FIXED)
         key = _with_trusts(key, operation.trusts)
+        if work.level >= TRUST_SALTS_LEVEL:
+            key = _with_salts(key, old)
     if operation.grants is not None:
         first, *more = operation.grants
         key = msgspec.structs.replace(key, roles=list(first.roles), queues=list(first.queues), more_grants=more)
@@ -112,10 +121,18 @@ def _with_trusts(key: EditedAccessKey, trusts: list[Trust]) -> EditedAccessKey:
     accepted.
     """
     moved = {at: to for at, old in enumerate(key.trusts) for to, new in enumerate(trusts) if new.covers(old)}
-    replaced = [(old.digest, at) for at, old in enumerate(key.trusts) if old not in trusts]
+    replaced = [(key.digest_of(old), at) for at, old in enumerate(key.trusts) if old not in trusts]
     widened = [(digest, moved[at]) for digest, at in key.widened + replaced if at in moved][-ACCESS_TRUSTS_MAX:]
     has_lost_trust = key.has_lost_trust or len(moved) < len(key.trusts)
     return msgspec.structs.replace(key, trusts=trusts, has_lost_trust=has_lost_trust, widened=widened)
+
+
+def _with_salts(key: EditedAccessKey, old: EditedAccessKey) -> EditedAccessKey:
+    """Give each added trust a salt, so that a trust that is added back does not revive its earlier temporary keys."""
+    kept = dict(zip(old.trusts, old.salts, strict=True)) if isinstance(old, SaltedAccessKey) else {}
+    salts = [kept.get(trust, 0) if trust in old.trusts else old.revision + 1 for trust in key.trusts]
+    fields = msgspec.structs.astuple(key)[: len(EditedAccessKey.__struct_fields__)]
+    return msgspec.structs.replace(SaltedAccessKey(*fields), salts=salts) if any(salts) else EditedAccessKey(*fields)
 
 
 def revoke_access_key(work: UnitOfWork, operation: RevokeAccessKey) -> Outcome:

@@ -28,6 +28,7 @@ from trimaran.storage.rules.access_keys import remove_all_keys
 from trimaran.storage.rules.queues import delete_queue
 from trimaran.storage.rules.quotas import copy_quotas
 from trimaran.storage.rules.schedules import delete_schedule
+from trimaran.storage.rules.sign_outs import remove_sign_outs
 from trimaran.storage.rules.topics import delete_topic
 from trimaran.storage.work import used_ids
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -98,6 +99,7 @@ def _end(work: UnitOfWork, placement: Placement, operation: EndSplit) -> Placeme
     if operation.shard != placement.shard:  # this is the new shard, with a copy of its parent's state
         work.state.delete(keys.SHARD_MAP_KEY)
         remove_all_keys(work)
+        remove_sign_outs(work)
         # A rotation of the signing keys reaches only shard 0, so the new shard must not keep a copy of them.
         if work.level >= SEALED_SIGNING_LEVEL:
             work.state.delete(keys.SIGNING_KEY)

@@ -16,7 +16,7 @@ from trimaran.storage.work.workflows import OpenWorkflow, find_record, find_work
 
 _STEP_KEY = re.compile(STEP_KEY_PREFIX + r"([^/]+)/([0-9]{1,9})")
 _PURGED = "purged"
-_REMOVALS: dict[str, tuple[Ending, str]] = {
+REMOVALS: dict[str, tuple[Ending, str]] = {
     history.CANCELLED: ("cancelled", "the job was cancelled"),
     history.EXPIRED: ("expired", "the job expired"),
     history.DROPPED: ("cancelled", "the job was evicted from its full queue"),
@@ -96,7 +96,7 @@ def _end(work: Work, record: Workflow, step: Node, event: str) -> None:
         elif step.state is NodeState.DEAD:
             workflow.fail_step(step, "failed", step.reason)
         else:
-            workflow.fail_step(step, *_REMOVALS[event])
+            workflow.fail_step(step, *REMOVALS[event])
 
 
 def _is_in_dead_letter_queue(queue: Queue, segment: Segment) -> bool:

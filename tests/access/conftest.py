@@ -9,6 +9,7 @@ from tests.access.fakes import Clock, Node
 from trimaran.api.access import (
     audit,
     authentication,
+    checks,
     first_key,
     key_cache,
     key_usage,
@@ -32,5 +33,6 @@ def clock(monkeypatch):
 
 
 @pytest.fixture
-def node(clock, tmp_path):
+def node(clock, tmp_path, monkeypatch):
+    monkeypatch.setattr(checks, "peer_uid", lambda _: 0)  # a fake request has no socket
     return Node(tmp_path)

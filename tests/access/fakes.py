@@ -140,6 +140,7 @@ class Request(dict):
         self.app, self.method, self.raw_path, self.remote, self.body = node.app, method, target, remote, body
         self.headers = CIMultiDict({"Host": "localhost"} | dict(headers))
         self.rel_url = URL(target, encoded=True)
+        self.transport = None
         self.query, self.claimed, self.charged = self.rel_url.query, [], []
         reservation = SimpleNamespace(address=remote, claim=self.claimed.append, transfer_to=self.charged.append)
         self.protocol, self.content = SimpleNamespace(reservation=reservation), SimpleNamespace(is_eof=lambda: True)

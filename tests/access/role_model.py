@@ -16,7 +16,7 @@ TABLE = {
 
 ON_ONE_RESOURCE = {
     ("see", "queue"): "GetQueue GetHistory ExplainMessage AwaitCompletion GetPushTarget ListOrigins GetRedrive "
-    "CountRetries "
+    "CountRetries GetSender "
     "ListRedrives GetWorkflow ListWorkflows ListSteps ReadWorkflowResult",  # the routes check the workflow's queues
     ("read", "queue"): "Browse GetMessage FindMessages PreviewRedrive GroupDeadLetters GroupByTask "
     "SearchContent ListHolders "
@@ -45,7 +45,8 @@ ON_THE_CLUSTER = [
         "ResealSecret ResealPushTarget RaiseLevel AdoptMigration DeactivateConsumer ReportPushHealth GetPushVersion "
         "ConfirmHttpSubscription PutQuota DeleteQuota ListQuotas StepRedrive FireSchedule EndLeases PutShardMap "
         "BeginSplit Fence EndSplit CleanUpSplit CopyQuotas GetShardMap GetPlacement ListNames ListPart RunTimers "
-        "GetUsedIds SetCalendar Forget FindIdempotencyKey FindAbandonedLeases FindStuckMessages FindFailingSchedules",
+        "GetUsedIds SetCalendar Forget FindIdempotencyKey FindAbandonedLeases FindStuckMessages FindFailingSchedules "
+        "SignOut GetSignOuts",
     ),
 ]
 

@@ -50,10 +50,8 @@ async def test_sidecar_of_istio_is_refused_and_other_loopback_addresses_are_serv
 
 @as_root
 async def test_sidecar_on_127_0_0_1_is_refused_by_its_user(monkeypatch):
-    async with keyed_gateway() as node:
-        assert await is_served(node, uid=CONSUL_UID), "by default, every user of the machine is local"
     monkeypatch.setattr(os, "geteuid", lambda: 7700)
-    async with keyed_gateway(local_same_user=True) as node:
+    async with keyed_gateway() as node:
         assert not await is_served(node, uid=CONSUL_UID)
         assert await is_served(node, uid=7700), "kubectl exec"
         assert await is_served(node, uid=0), "kubectl port-forward"
@@ -76,7 +74,10 @@ async def connected(listening, host):
     ("listening", "host"),
     [("127.0.0.2", "127.0.0.2"), ("::1", "::1"), ("::ffff:127.0.0.1", "127.0.0.1"), ("127.0.0.1", "::ffff:127.0.0.1")],
 )
-async def test_socket_owner_is_found_until_the_caller_closes_its_socket(listening, host):
+@pytest.mark.parametrize("source", ["netlink", "tables"])
+async def test_socket_owner_is_found_until_the_caller_closes_its_socket(listening, host, source, monkeypatch):
+    if source == "tables":
+        monkeypatch.setattr(socket, "AF_NETLINK", socket.AF_UNSPEC)
     if ":" in listening + host and not socket.has_dualstack_ipv6():
         pytest.skip("this machine has no IPv6")
     async with connected(listening, host) as ends:

@@ -219,7 +219,7 @@ async def test_keyless_mode_accepts_local_requests_signed_or_not(node: Gateway) 
     ],
 )
 async def test_keyless_mode_rejects_proxies_and_browsers(node: Gateway, header: dict[str, str]) -> None:
-    with pytest.raises(RefusedError, match="only programs on the same machine") as raised:
+    with pytest.raises(RefusedError, match="only programs of its own user or root on the same machine") as raised:
         await Caller(node, in_json=True)("ListQueues", header)
     assert raised.value.details[:2] == (403, "AccessDenied")
     status, _, body = await fetch(node, "POST", "/", data=LIST, headers=header)
@@ -239,7 +239,8 @@ async def test_keyless_mode_rejects_proxies_and_browsers(node: Gateway, header: 
         ("", False),
     ],
 )
-def test_local_client_is_recognised_by_its_address(peer: str, local: bool) -> None:
+def test_local_client_is_recognised_by_its_address(peer: str, local: bool, monkeypatch) -> None:
+    monkeypatch.setattr("trimaran.api.access.checks.peer_uid", lambda _: 0)
     transport = Mock(get_extra_info=Mock(return_value=(peer, 4711)))
     app = web.Application()
     app[SETTINGS] = HttpSettings()
@@ -546,3 +547,30 @@ async def test_role_is_checked_before_receipt_handles_and_batch_entries(action, 
         make_key(node, KEY_ID, SECRET, "monitor")
         caller = Caller(node, in_json=True, sign=True)
         assert (await refused(caller, action, QueueUrl="mine", **params))[:2] == (403, "AccessDenied")
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "harmless"),
+    [
+        ("Policy", '{"Statement":[{"Effect":"Deny"}]}', '{"Statement":[{"Effect":"Allow"}]}'),
+        ("KmsMasterKeyId", "alias/a", ""),
+        ("SqsManagedSseEnabled", "true", "false"),
+    ],
+)
+async def test_protection_that_is_not_provided_is_refused_once_a_key_exists(name, value, harmless) -> None:
+    async with keyed_gateway() as node:
+        await Caller(node, in_json=True)("CreateQueue", QueueName="old", Attributes={name: value})
+        make_key(node, KEY_ID, SECRET, "admin")
+        sqs = Caller(node, in_json=True, sign=True)
+        await sqs("CreateQueue", QueueName="old", Attributes={name: value})
+        kept = {} if name == "SqsManagedSseEnabled" else {name: value}  # the default of SQS is not stored
+        await sqs("SetQueueAttributes", QueueUrl="old", Attributes={"DelaySeconds": "1"} | kept)
+        assert (await refused(sqs, "CreateQueue", QueueName="new", Attributes={name: value}))[0] == 400
+        await sqs("CreateQueue", QueueName="new", Attributes={name: harmless})
+        assert (await refused(sqs, "SetQueueAttributes", QueueUrl="new", Attributes={name: value}))[0] == 400
+        if name != "SqsManagedSseEnabled":
+            sns = Caller(node, in_json=False, service="sns", sign=True)
+            assert (await refused(sns, "CreateTopic", Name="news", Attributes={name: value}))[0] == 400
+            arn = (await sns("CreateTopic", Name="news", Attributes={name: harmless}))["TopicArn"]
+            change = {"TopicArn": arn, "AttributeName": name, "AttributeValue": value}
+            assert (await refused(sns, "SetTopicAttributes", **change))[0] == 400

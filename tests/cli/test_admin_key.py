@@ -6,8 +6,9 @@ import pytest
 
 from trimaran.api.input.admin_key import AdminKey, read_admin_key
 from trimaran.cli.main import run
+from trimaran.cli.terminal import DEFAULT_URL as URL
 from trimaran.cli.terminal.client import Refused
-from trimaran.cli.terminal.saved_key import key_file, save, saved_key
+from trimaran.cli.terminal.saved_key import key_file, save, user_key
 from trimaran.node.config import ConfigError
 from trimaran.node.config_loading import load
 
@@ -79,13 +80,13 @@ def test_admin_key_may_come_from_one_source_only(tmp_path):
 def test_commands_prefer_their_own_key_to_the_admin_key_and_that_to_the_saved_one(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setenv("TRIMARAN_KEY", "")
-    assert save("SAVED", "key") == key_file()
-    assert saved_key() == "SAVED:key"
+    assert save("SAVED", "key", URL) == key_file()
+    assert user_key(URL) == "SAVED:key"
     (file := tmp_path / "admin.key").write_text(f"{ID}:{SECRET}\n")
     monkeypatch.setenv("TRIMARAN_ADMIN_KEY_FILE", str(file))
-    assert saved_key() == f"{ID}:{SECRET}"
+    assert user_key(URL) == f"{ID}:{SECRET}"
     monkeypatch.setenv("TRIMARAN_KEY", "OWN:key")
-    assert saved_key() == "OWN:key"
+    assert user_key(URL) == "OWN:key"
 
 
 def test_container_listens_on_all_interfaces_unless_an_address_is_set(tmp_path):

@@ -113,13 +113,15 @@ def test_queue_name_stays_one_path_segment() -> None:
 def test_worker_uses_the_saved_access_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setenv("TRIMARAN_KEY", "")
-    save("ID", "secret")
+    monkeypatch.setenv("TRIMARAN_SAVED_KEY", "")
+    save("ID", "secret", "https://n1.test")
     seen = []
     monkeypatch.setattr(
-        "trimaran.supervision.command.run", lambda work, _: seen.append((work.concurrency, os.environ["TRIMARAN_KEY"]))
+        "trimaran.supervision.command.run",
+        lambda work, _: seen.append((work.concurrency, os.environ["TRIMARAN_SAVED_KEY"])),
     )
     assert run(["work", "shop:app", "--concurrency", "3"]) == 0
-    assert seen == [(3, "ID:secret")]
+    assert seen == [(3, "ID:secret\nhttps://n1.test")]
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from tests.cli.test_queues import node, settings
 from trimaran.api.access import sealing
 from trimaran.api.input.values import parse_size
 from trimaran.cli import main
-from trimaran.cli.terminal.saved_key import key_file, saved_key
+from trimaran.cli.terminal.saved_key import key_file, user_key
 from trimaran.client.nodes import Nodes
 from trimaran.common.durations import parse_duration_ms
 from trimaran.node.config import ConfigError
@@ -164,7 +164,7 @@ def test_configuration_and_key_files_are_read_in_any_form(tmp_path, monkeypatch,
     monkeypatch.delenv("TRIMARAN_KEY", raising=False)
     key_file().parent.mkdir()
     key_file().write_bytes(save("ID:secret\n"))
-    assert saved_key() == "ID:secret"
+    assert user_key("http://127.0.0.1:7700") == "ID:secret"
 
 
 def test_configuration_in_a_code_page_is_refused_with_its_line_and_the_remedy(tmp_path):

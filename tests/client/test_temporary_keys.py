@@ -325,7 +325,7 @@ def test_temporary_key_needs_one_source_and_shows_no_token():
 
 
 async def test_command_prefers_the_token_to_a_saved_key(site):
-    save("SAVED", "revoked")
+    save("SAVED", "revoked", os.environ["TRIMARAN_URL"])
     assert await asyncio.to_thread(run, ["send", "jobs", "a"]) == 0
     assert await counts(site.node) == (1, 0)
 

@@ -14,6 +14,7 @@ from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask
 from tests.console.visitor import Visitor, visited
 from trimaran.api.console import access
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.access_keys import RevokeAccessKey
 
 ADMIN, SHOP, SECRET = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1", "secret"
@@ -198,3 +199,28 @@ async def test_session_cookie_is_secure_under_an_https_public_url(
         make_key(node, ADMIN, SECRET, "admin")
         page = await Visitor(node).send("/sign-in", {"id": ADMIN, "secret": SECRET}, follow=False, **headers)
     assert {cookie.endswith("; Secure") for cookie in page.headers.getall("Set-Cookie")} == {is_secure}
+
+
+async def test_sign_out_ends_every_copy_of_its_cookie_and_no_other_session(visitor: Visitor) -> None:
+    ended, other = await signed_in(visitor, ADMIN), await signed_in(visitor, ADMIN)
+    assert (await visitor.send("/sign-out", {}, Cookie=ended, follow=False)).status == 303
+    assert "Your session has ended" in (await visitor.get("", Cookie=ended)).text
+    assert "Your session has ended" in (await visitor.send("/queues", {"queue": "mine"}, Cookie=ended)).text
+    for cookie in (other, await signed_in(visitor, ADMIN)):
+        assert "hush" in (await visitor.get("/queues/other", Cookie=cookie)).text
+    assert (await visitor.send("/sign-out", {}, Cookie=ended, follow=False)).status == 303
+
+
+async def test_sign_out_that_is_not_recorded_is_refused_and_keeps_its_cookie(visitor: Visitor, monkeypatch) -> None:
+    cookie = await signed_in(visitor, ADMIN)
+    ended = await signed_in(visitor, ADMIN)
+    await visitor.send("/sign-out", {}, Cookie=ended)
+
+    async def unavailable(*_, **__):
+        raise ClusterError("not_done", "no leader is known")
+
+    monkeypatch.setattr(visitor.node.client, "submit", unavailable)
+    page = await visitor.send("/sign-out", {}, Cookie=cookie, follow=False)
+    assert (page.status, "Set-Cookie" in page.headers) == (503, False)
+    assert "shop-a" in (await visitor.get("/queues", Cookie=cookie)).text
+    assert "Your session has ended" in (await visitor.get("/queues", Cookie=ended)).text

@@ -184,7 +184,7 @@ async def test_sign_in_returns_to_a_page_of_the_console(site: Site, to: str, exp
 
 async def test_session_has_the_rights_of_the_key_and_a_small_cookie_with_600_groups(site: Site) -> None:
     page = await site.sign_in(groups=[*MANY_GROUPS, "support"], email="a" * 64 + "@example.org")
-    assert 0 < len(cookie_of(page)) < 220
+    assert 0 < len(cookie_of(page)) < 240
     assert SimpleCookie(page.headers.getall("Set-Cookie")[1])[single_sign_on.COOKIE]["max-age"] == "0"
     assert "aaa@example.org Sign out" in await site.overview(cookie_of(page))
     assert (await site.get("/access", Cookie=cookie_of(page))).status == 403
@@ -206,6 +206,13 @@ async def test_session_ends_when_the_stored_key_is_revoked(site: Site) -> None:
     assert ENDED not in await site.overview(cookie)
     site.node.client._apply(RevokeAccessKey(SUPPORT))
     assert ENDED in await site.overview(cookie)
+
+
+async def test_session_ends_with_its_sign_out(site: Site) -> None:
+    cookie, other = cookie_of(await site.sign_in()), cookie_of(await site.sign_in())
+    await Visitor(site.node).send("/sign-out", {}, Cookie=cookie)
+    assert ENDED in await site.overview(cookie)
+    assert ENDED not in await site.overview(other)
 
 
 async def test_session_from_a_temporary_id_and_secret_ends_with_them(

@@ -71,6 +71,7 @@ async def test_push_target_is_restored_from_the_file_after_the_seal_key_was_lost
         "http://hush@{}/",
         "http://a:hush@{}/",
         "http://{}/?hush",
+        "http://{}/hush",
         "http://{}/hush.A1.b2%2B",
         "http://{}/a/hushX0123456789ab",
     ],

@@ -92,13 +92,6 @@ def test_helm_gives_the_admin_key_to_the_node_only(objects, tmp_path):
     assert "admin" not in json.dumps(backup) + json.dumps(render({})[SET])
 
 
-@pytest.mark.parametrize(("config", "expected"), [({}, True), ({"local_same_user": False}, False)])
-def test_chart_keeps_sidecars_out_unless_the_operator_admits_other_users(tmp_path, config, expected):
-    objects = render({"config": config})
-    assert prepare(objects, tmp_path).local_same_user is expected
-    assert ("local_same_user" in json.dumps(objects["ConfigMap/trimaran"])) is bool(config), "older images refuse it"
-
-
 def test_chart_gives_the_issuers_and_their_files_to_the_node_only(objects, tmp_path):
     init, node, backup = containers_of(objects)
     issuers, spec = prepare(objects, tmp_path).oidc, pod_of(objects)["spec"]

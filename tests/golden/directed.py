@@ -46,6 +46,7 @@ from trimaran.storage.operations.retries import FindRetries, RetryNow
 from trimaran.storage.operations.send import Send, SendKey
 from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack
 from trimaran.storage.operations.shards import operations as shards
+from trimaran.storage.operations.sign_outs import GetSignOuts, SignOut
 from trimaran.storage.operations.stuck import FindFailingSchedules, FindStuckMessages
 from trimaran.storage.operations.timers import RunTimers, SetCalendar
 from trimaran.storage.operations.transactions import Transaction
@@ -131,7 +132,7 @@ def scripts() -> list[Script]:
     cases += (_push_targets, _http_subscriptions, _changed_delays, _calendar_steps, _ended_leases, _retries)
     cases += (_key_record,)
     cases += (_owners, _ready_limits, _combined_sends, _grants_and_trusts)
-    cases += (_key_edits, _tracebacks)
+    cases += (_key_edits, _tracebacks, _restored_trusts_and_sign_outs)
     cases += (_all_owners, _appended_ids)
     cases += (_losses, _ages_and_continuing_losses)
     cases += (_senders,)
@@ -945,6 +946,19 @@ def _senders() -> Writer:
     return log
 
 
+def _restored_trusts_and_sign_outs() -> Writer:
+    admin, other, edit = "A" * 16, "B" * 16, access_keys.EditAccessKey
+    first, second = records.Trust("ci", "project", "7"), records.Trust("ci", "project", "8")
+    log = Writer("trusts that are added back, and sign-outs")
+    log.do(RaiseLevel(13))
+    log.do(access_keys.CreateAccessKey(admin, b"sealed", ["admin"], ["*"]))
+    log.do(access_keys.CreateAccessKey(other, b"sealed", ["viewer"], ["*"], trusts=[first, second]))
+    log.do(edit(other, trusts=[second]), Keyed(b"k" * 16, b"f" * 16, edit(other, trusts=[first, second])))
+    log.do(*(SignOut(admin, 1000 + number, b"session1") for number in range(102)))
+    log.do(SignOut(other, 1000, b"session2"))
+    return log
+
+
 def _key_edits() -> Writer:
     admin, other, edit = "A" * 16, "B" * 16, access_keys.EditAccessKey
     narrow, wide = records.Trust("ci", "project*ref", "7*main"), records.Trust("ci", "project", "7")
@@ -1039,6 +1053,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
     )
     yield from (shards.GetShardMap(), shards.GetPlacement(), shards.ListNames(), shards.GetUsedIds())
     yield ListOwners()
+    yield GetSignOuts("A" * 16)
     yield shards.ListPart(3, queues.ListQueues())
     yield from (ListPushTargets(), GetPushVersion(), *map(GetPushTarget, names(keys.QUEUE_NAMES)))
     yield from map(ListHttpSubscriptions, names(keys.TOPICS))
@@ -1048,6 +1063,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         for query in (messages.GetMessage, messages.GetHistory, messages.ExplainMessage, messages.AwaitCompletion):
             yield query(queue, 1)
         yield messages.AwaitCompletion(queue, 1, sender="B")
+        yield messages.GetSender(queue, 1)
         yield from (redrive.GetRedrive(queue, 1), redrive.ListRedrives(queue), redrive.PreviewRedrive(queue))
         yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))
         yield from (search.ListWaiting(queue), search.BrowseByState(queue), search.BrowseByState(queue, "leased"))

@@ -18,6 +18,7 @@ from trimaran.api.input.container import in_container
 from trimaran.api.input.grants import join_grants, read_grant, read_trust, split_grants, trust_text
 from trimaran.api.input.key_descriptions import WITHOUT_KEYS, describe_key, trust_warnings
 from trimaran.api.responses import CreatedKeyOut, EditedKeyOut, GrantOut, KeyOut, KeysOut, RotationOut
+from trimaran.cli.terminal import DEFAULT_URL
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.options import Json
@@ -144,8 +145,9 @@ def create(
     params = {"grants": grants, "note": note, "trusts": trusts}
     if save_:
         check_can_save(force=force)
-    created = connect().request("POST", "/v1/keys", params, returns=CreatedKeyOut)
-    _deliver(created, _in_words(created), save_, force, json)
+    client = connect()
+    created = client.request("POST", "/v1/keys", params, returns=CreatedKeyOut)
+    _deliver(created, _in_words(created), ",".join(client.urls), save_, force, json)
     if not json:
         _explain(created)
     for warning in _trust_warnings(created):
@@ -279,7 +281,10 @@ def reset(
         write_request(data, ResetRequest(key_id, secret, time.time() + VALID_HOURS * 3600, seal_key_lost, revoke))
     except OSError as error:
         raise CommandError(f"{data} cannot be written: {error.strerror}") from error
-    _deliver({"id": key_id, "roles": ["admin"], "queues": ["*"], "secret": secret}, "admin for *", save_, force, json)
+    urls = os.environ.get("TRIMARAN_URL") or DEFAULT_URL
+    _deliver(
+        {"id": key_id, "roles": ["admin"], "queues": ["*"], "secret": secret}, "admin for *", urls, save_, force, json
+    )
     is_running = _is_running(data)
     deadline_s = time.monotonic() + RESET_WAIT_S
     while is_running and (data / REQUEST_FILE).exists():
@@ -367,11 +372,11 @@ def _is_running(data: Path) -> bool:
         os.close(descriptor)
 
 
-def _deliver(created: _NewKey, grants: str, save_: bool, force: bool, json: bool) -> None:
+def _deliver(created: _NewKey, grants: str, urls: str, save_: bool, force: bool, json: bool) -> None:
     """Print a new key, and only then save it: if saving fails, the secret is not lost."""
     Result(created, lambda: _print_created(created, grants)).show(json=json)
     if save_:
-        path = save(created["id"], created["secret"], force=force)
+        path = save(created["id"], created["secret"], urls, force=force)
         if not json:
             print_line(f"It was saved in {path}, where every command of this user finds it.")
 

@@ -10,6 +10,7 @@ OTHER_VARIABLES = {
     "TRIMARAN_URL": "The URLs of the nodes, for commands, clients and workers.",
     "TRIMARAN_CA": "A file with the CA certificates that commands, clients and workers trust.",
     "TRIMARAN_KEY": "Their access key, as ID:SECRET.",
+    "TRIMARAN_SAVED_KEY": "Set by `trimaran work` and `trimaran outbox relay`: the saved key, with its URLs.",
     "TRIMARAN_KEY_ID": "The key for which they exchange an OIDC token, instead of using TRIMARAN_KEY.",
     "TRIMARAN_TOKEN_FILE": "The file with that token.",
     "TRIMARAN_STREAM": "Set it to false to keep clients from using a WebSocket.",

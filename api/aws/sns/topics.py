@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from trimaran.api.aws.calls import Call
 from trimaran.api.aws.errors import AwsError, sns, unavailable
 from trimaran.api.aws.names import is_fifo
+from trimaran.api.aws.protections import missing_protection
 from trimaran.api.aws.shapes import sns as shapes
 from trimaran.api.aws.sns.calls import PAGE, do, find_topic, read_token, refused, token
 from trimaran.api.aws.sns.checks import TAGS_MAX, check_tags, invalid, topic_of_arn
@@ -28,7 +29,7 @@ from trimaran.api.aws.sns.topic_attributes import (
 )
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.topics import DeleteTopic, ListTopics, PutTopic, TopicInfo
+from trimaran.storage.operations.topics import DeleteTopic, GetTopic, ListTopics, PutTopic, TopicInfo
 
 _EDIT_ATTEMPTS = 20
 """Attempts to edit a policy. An attempt fails only if a concurrent edit succeeds."""
@@ -38,6 +39,7 @@ async def create_topic(call: Call, request: shapes.CreateTopic) -> shapes.TopicA
     """Create a topic, or return the existing one if it has at least the given attributes and tags."""
     labels = check_topic(request)
     labels.pop("FifoTopic", None)  # the topic's name already says whether it is FIFO
+    await _check_protection(call, request.name, labels)
     put = PutTopic(request.name, is_fifo(request.name), labels | _labels(request.tags or []), "new", by_program=True)
     outcome = await do(call, put)
     if not outcome.created:
@@ -84,9 +86,17 @@ async def set_topic_attributes(call: Call, request: shapes.SetTopicAttributes) -
     label = {name: check_topic_attribute(name, request.attribute_value, fifo=is_fifo(topic))}
     if name == MESSAGE_SIZE:
         check_subscription_count(label, (await find_topic(call, topic)).subscriptions)
+    await _check_protection(call, topic, label)
     await _put_labels(call, topic, label)
     if name == POLICY:
         await apply_topic_policy(call, topic)
+
+
+async def _check_protection(call: Call, topic: str, labels: dict[str, str]) -> None:
+    if call.has_key and missing_protection(call.context.router, labels, {}):
+        old = (await call.submit(GetTopic(topic))).outcome
+        if found := missing_protection(call.context.router, labels, {} if isinstance(old, Refused) else old.labels):
+            raise invalid(f"{found[0]} Reason: {found[1]}")
 
 
 async def _put_labels(call: Call, topic: str, labels: dict[str, str]) -> None:

@@ -11,6 +11,7 @@ import msgspec
 from trimaran.api.aws.calls import Call, check_range, invalid, missing, refused
 from trimaran.api.aws.errors import AwsError, sqs
 from trimaran.api.aws.names import is_queue_name, no_such_queue, queue_of_url
+from trimaran.api.aws.protections import missing_protection
 from trimaran.api.aws.shapes import sqs as shapes
 from trimaran.api.aws.sqs.permissions import with_permission, without_permission
 from trimaran.api.aws.sqs.queue_attributes import (
@@ -58,6 +59,7 @@ async def create_queue(call: Call, request: shapes.CreateQueue) -> shapes.QueueU
     settings = with_tags(name, with_attributes(name, FIFO if fifo else STANDARD, checked), request.tags or {})
     found = await _find(call, name)
     if found is None:
+        _check_protection(call, checked, {})
         await _check_target(call, given)
         try:
             await call.do(PutQueue(name, settings, only_new=True, pause=call.pauses, by_program=True))
@@ -85,6 +87,11 @@ async def _get(call: Call, name: str) -> QueueInfo:
     return (await call.do(GetQueue(name))).outcome
 
 
+def _check_protection(call: Call, attributes: Mapping[str, str], stored: Mapping[str, str]) -> None:
+    if call.has_key and (found := missing_protection(call.context.router, attributes, stored)):
+        raise sqs("InvalidAttributeValue", f"Invalid value for the parameter {found[0]}. {found[1]}")
+
+
 async def _check_target(call: Call, attributes: Mapping[str, str]) -> None:
     """Check that the dead-letter queue exists, as SQS requires. Raises `AwsError`."""
     policy = attributes.get("RedrivePolicy", "")
@@ -105,6 +112,7 @@ async def set_queue_attributes(call: Call, request: shapes.SetQueueAttributes) -
     async def update(settings: QueueSettings) -> QueueSettings:
         checked = check_attributes(attributes, fifo=settings.fifo)
         updated = with_attributes(name, settings, checked)
+        _check_protection(call, checked, settings.sqs)
         await _check_target(call, attributes)
         return updated
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from trimaran.api.access.rights import Grant
 from trimaran.api.http.problem import FinalStateOut, Problem, refused
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.messages.failures import failure_type
 from trimaran.storage.operations.messages import FinalState
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.final_states import DELETED, FORGOTTEN, NEVER_SENT, PURGED
@@ -38,19 +41,20 @@ _DESCRIPTIONS = {
 }
 
 
-def redact(final: FinalState, grant: Grant) -> FinalState:
-    """Remove the destination queue from a final state if the access key may not see that queue."""
+def redact(final: FinalState, grant: Grant, *, with_text: bool) -> FinalState:
+    """Remove a destination queue that the access key may not see. Without `with_text`, keep only the reason's type."""
+    why = final.why if with_text else failure_type(final.why)
     if not final.queue or grant.may(Right.LOOK, final.queue):
-        return final
-    return FinalState(final.what, final.at_ms, final.why)
+        return replace(final, why=why)
+    return FinalState(final.what, final.at_ms, why)
 
 
-def not_found(refusal: Refused, *, grant: Grant) -> Problem:
+def not_found(refusal: Refused, *, grant: Grant, queue: str) -> Problem:
     """Build the 404 for a request about one message, including the message's final state if it is known."""
     problem = refused(refusal)
     if refusal.final_state is None:
         return problem
-    final = redact(refusal.final_state, grant)
+    final = redact(refusal.final_state, grant, with_text=grant.may(Right.READ, queue))
     is_hidden = final.what == history.MOVED and not final.queue
     sentence, remedy = _HIDDEN if is_hidden else _DESCRIPTIONS[final.what]
     at = f" at {timestamp(final.at_ms)}" if final.at_ms else ""

@@ -30,6 +30,7 @@ from trimaran.api.http.request import (
     wants_msgpack,
 )
 from trimaran.api.http.times import read_time, timestamp
+from trimaran.api.native.messages.failures import failure_type, reads_failures
 from trimaran.api.native.messages.final_states import final_state_out, not_found, redact
 from trimaran.api.native.messages.pushed import FailedResponseOut, failed_response_of, webhook_id_of
 from trimaran.api.native.messages.tasks import add_tasks, task_of
@@ -209,10 +210,11 @@ async def get_message_history(request: web.Request) -> web.Response:
     message_id = _message_id(request)
     operation = GetHistory(queue_name(request), message_id)
     (history, _), headers = await query(request, operation, as_problem=_not_found(request))
-    events = [_event(event, request[GRANT]) for event in history.events]
+    with_text = await _reads_failure(request, message_id, any(event.why for event in history.events))
+    events = [_event(event, request[GRANT], with_text) for event in history.events]
     out = HistoryOut(message_id, timestamp(history.sent_ms), history.here, events, history.forgotten)
     if history.final_state is not None:
-        out.fate = final_state_out(redact(history.final_state, request[GRANT]))
+        out.fate = final_state_out(redact(history.final_state, request[GRANT], with_text=with_text))
     if isinstance(history, HistoryWithTraceback) and request[GRANT].may(Right.READ, operation.queue):
         out.traceback = history.traceback
     if history.here:
@@ -240,23 +242,32 @@ async def await_message(request: web.Request) -> web.Response:
         operation, lambda attempt: submit(request, attempt, as_problem=as_problem)
     )
     found = reply.outcome
-    out = CompletionOut(found.message_id, found.state or "gone", found.reason or UNSET)
+    has_failed = bool(found.reason or (found.final_state and found.final_state.why))
+    with_text = await _reads_failure(request, found.message_id, has_failed)
+    reason = found.reason if with_text else failure_type(found.reason)
+    out = CompletionOut(found.message_id, found.state or "gone", reason or UNSET)
     # A note may hold the message's result, so it is for its sender and for keys that can read the message.
     may_read = any(request[GRANT].may(right, name) for right in (Right.SEND, Right.READ))
     if may_read and found.note is not None and not found.note.startswith(failed_responses.PREFIX):
         out.note, checksum = split_mark(found.note)
         out.task_checksum = UNSET if checksum is None else checksum
     if found.final_state is not None:
-        out.fate = final_state_out(redact(found.final_state, request[GRANT]))
+        out.fate = final_state_out(redact(found.final_state, request[GRANT], with_text=with_text))
     return respond(request, out)
 
 
 def _not_found(request: web.Request) -> Callable[[Refused], Problem]:
-    return partial(not_found, grant=request[GRANT])
+    return partial(not_found, grant=request[GRANT], queue=queue_name(request))
 
 
-def _event(event: Event, grant: Grant) -> EventOut:
-    out = EventOut(timestamp(event.at_ms), event.what, reason=event.why or UNSET)
+async def _reads_failure(request: web.Request, message_id: int, has_failed: bool) -> bool:
+    name = queue_name(request)
+    return has_failed and await reads_failures(request, [name], [(name, message_id)])
+
+
+def _event(event: Event, grant: Grant, with_text: bool) -> EventOut:
+    why = event.why if with_text else failure_type(event.why)
+    out = EventOut(timestamp(event.at_ms), event.what, reason=why or UNSET)
     if event.what not in QUEUE_EVENTS:
         out.consumer = event.who or UNSET
     elif grant.may(Right.LOOK, event.who):
@@ -275,6 +286,9 @@ async def explain_message(request: web.Request) -> web.Response:
         ReasonOut(reason.code, timestamp(reason.until_ms) if reason.until_ms else UNSET, reason.detail or UNSET)
         for reason in found.reasons
     ]
+    for reason in reasons:
+        if reason.code == "dead" and reason.detail and not await _reads_failure(request, message_id, has_failed=True):
+            reason.detail = failure_type(reason.detail)
     if found.state in ("ready", "delayed"):
         reasons += await _push_reasons(request)
     return respond(request, ReasonsOut(message_id, found.state, reasons), headers=headers)

@@ -35,6 +35,7 @@ from trimaran.api.native.workflows.state import (
     Next,
     failed_step,
     find_authorized,
+    reads_failed_steps,
 )
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import KEY, Route, Section, in_query
@@ -130,17 +131,20 @@ async def get_workflow_result(request: web.Request) -> web.Response:
             submitter_of(request).require(Need(Right.READ, name))
     sender = request[GRANT].only_sender(*found.workflow.queues)
     query = ReadWorkflowResult(queue_name(request), found.workflow.id, start, sender)
-    return respond(request, _page(await submit(request, query, is_counted=True), request[GRANT]))
+    reply = await submit(request, query, is_counted=True)
+    failures = [item.failure for item in reply.outcome.items if item.failure is not None]
+    with_text = await reads_failed_steps(request, found.workflow, failures)
+    return respond(request, _page(reply, request[GRANT], with_text=with_text))
 
 
-def _page(reply: Reply[ResultPage], grant: Grant) -> ResultPageOut:
+def _page(reply: Reply[ResultPage], grant: Grant, *, with_text: bool = True) -> ResultPageOut:
     page = reply.outcome
     values = messages_in(reply.block, sum(item.has_value for item in page.items))
     items = [
         ResultItemOut(
             str(next(values).body, "utf-8") if item.has_value else UNSET,
             UNSET if item.members is None else item.members,
-            UNSET if item.failure is None else failed_step(item.failure, grant),
+            UNSET if item.failure is None else failed_step(item.failure, grant, with_text=with_text),
         )
         for item in page.items
     ]

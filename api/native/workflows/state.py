@@ -17,6 +17,7 @@ from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import choice, integer, queue_name, respond
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.messages.failures import failure_type, reads_failures
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import KEY, Route, Section, in_query
 from trimaran.storage.limits import WAIT_MS_MAX
@@ -134,7 +135,8 @@ async def list_workflows(request: web.Request) -> web.Response:
 async def get_workflow(request: web.Request) -> web.Response:
     """Return the state of a workflow, optionally after waiting until it has ended or failed."""
     found = await find_authorized(request, Right.LOOK, integer(request, "wait_ms", 0, 0, WAIT_MS_MAX))
-    failures = [failed_step(each, request[GRANT]) for each in found.failures]
+    with_text = await reads_failed_steps(request, found.workflow, found.failures)
+    failures = [failed_step(each, request[GRANT], with_text=with_text) for each in found.failures]
     summary = msgspec.structs.asdict(_summary(found.workflow))
     return respond(request, WorkflowOut(**summary, failures=failures, blocked_by=found.blocking))
 
@@ -191,11 +193,18 @@ def require_on_queues(request: web.Request, right: Right, workflow: Workflow) ->
         submitter.require(Need(right, name))
 
 
-def failed_step(step: Node, grant: Grant) -> FailedStepOut:
-    """Return a failed step as a response object."""
+async def reads_failed_steps(request: web.Request, workflow: Workflow, steps: list[Node]) -> bool:
+    """Whether the client may read the reasons of a workflow's failed `steps`. Raises `ClusterError`."""
+    messages = [(step.queue, step.message_id) for step in steps[:FAILURES_MAX]]
+    return await reads_failures(request, workflow.queues, messages)
+
+
+def failed_step(step: Node, grant: Grant, *, with_text: bool) -> FailedStepOut:
+    """Return a failed step as a response object. Without `with_text`, only a reader of its queue gets the text."""
+    reason = step.reason if with_text or grant.may(Right.READ, step.queue) else failure_type(step.reason)
     is_removed = not step.queue_number
     return FailedStepOut(
-        step.number, step.name, step.reason, is_removed, step.is_tolerated, *_queue_and_message_id(step, grant)
+        step.number, step.name, reason, is_removed, step.is_tolerated, *_queue_and_message_id(step, grant)
     )
 
 

@@ -12,8 +12,6 @@ from trimaran.cli.definitions.resources import DEFAULTS, Fields, InvalidError, R
 from trimaran.cli.definitions.writer import assignment, dotted
 
 _CREDENTIALS = ("url", "secret", "headers")
-_MAY_HOLD_SECRET = re.compile(r"[@?]|//[^/]*/.*?(?=[^/]{10})[^/]*[A-Z\d]")
-"""Matches a URL with a user, a query, or a path segment of ten characters with a capital or a digit."""
 _MASK = "****"
 
 
@@ -26,8 +24,7 @@ def exported_target(target: Fields) -> Fields:
             name += f"-{crc32(name.encode()):08x}"
         return Variable(re.sub(r"\W", "_", name).upper())
 
-    url = target["url"]
-    fields: Fields = {"url": url if url and not (_MAY_HOLD_SECRET.search(url) or url == _MASK) else variable("url")}
+    fields: Fields = {"url": variable("url")}
     if target["header_names"]:
         fields["headers"] = {name: variable(f"header-{name}") for name in target["header_names"]}
     return fields | _settings(target)
@@ -75,8 +72,6 @@ def plan_target(
 
     lines = []
     if "url" in differences:
-        if isinstance(before.get("url"), str) and isinstance(new["url"], str):
-            lines.append(f"- {assignment('url', before['url'])}")
         lines.append(f"+ {assignment('url', _without_secret(new['url']))}")
     lines += [f"{sign} {dotted(('headers', name))}" for sign, names in (("-", removed), ("+", added)) for name in names]
     lines += diff_lines(_settings(before), _settings(new), changed_fields(_settings(before), _settings(new)))
@@ -104,7 +99,7 @@ def _require(resource: Resource, fields: Fields, reason: str) -> None:
 
 
 def _without_secret(url: str | Variable) -> str | Variable:
-    if isinstance(url, Variable) or not _MAY_HOLD_SECRET.search(url):
+    if isinstance(url, Variable):
         return url
     parts = urlsplit(url)
     return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}/{_MASK}"

@@ -31,9 +31,8 @@ class Connection(asyncio.Protocol):
     response.
     """
 
-    def __init__(self, host: str) -> None:
+    def __init__(self, host: str, key: str | None = None) -> None:
         self._host = host
-        key = authorization()
         self._key = "" if key is None else f"Authorization: {key}\r\n"
         self._received = bytearray()
         self._waiting: asyncio.Future[Response] | None = None
@@ -46,7 +45,7 @@ class Connection(asyncio.Protocol):
         parts = urlsplit(url)
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             _, connection = await asyncio.get_running_loop().create_connection(
-                lambda: cls(parts.netloc),
+                lambda: cls(parts.netloc, authorization(url)),
                 parts.hostname or "",
                 parts.port or (443 if parts.scheme == "https" else 80),
                 ssl=tls_context() if parts.scheme == "https" else None,

@@ -131,7 +131,7 @@ class Client:
             raise UsageError("--url is empty: give at least one, such as http://127.0.0.1:7700")
         if authority := ca_file():
             tls_context()  # fail early, with a clear error, if the file is unusable
-        used = credentials() if key is None else key
+        used = credentials(urls) if key is None else key
         try:
             self._nodes = Nodes(urls, used, str(authority or ""), retry_timeout_s=retry_timeout_s, media_type=JSON)
         except ValueError as error:

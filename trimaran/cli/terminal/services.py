@@ -10,7 +10,8 @@ from cyclopts import Parameter
 
 from trimaran.cli.terminal.ca import ca_file
 from trimaran.cli.terminal.output import CA_VARIABLE, UsageError
-from trimaran.cli.terminal.saved_key import VARIABLE, credentials
+from trimaran.cli.terminal.saved_key import VARIABLE, credentials, saved_key_with_urls
+from trimaran.client.saved_keys import SAVED_KEY_VARIABLE
 
 Http = Annotated[
     str | None, Parameter(metavar="HOST:PORT", help="Serve /healthz, /readyz and /metrics at this address.")
@@ -27,7 +28,9 @@ def read_address(text: str) -> tuple[str, int]:
 
 def export_credentials() -> None:
     """Make the Python clients of this process and its children use the saved key and the CA."""
-    if (key := credentials()) and isinstance(key, str):
+    if saved := saved_key_with_urls():
+        os.environ[SAVED_KEY_VARIABLE] = saved
+    if (key := credentials(urls="")) and isinstance(key, str):
         os.environ[VARIABLE] = key
     if authority := ca_file():
         os.environ[CA_VARIABLE] = str(authority)

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from trimaran import __version__
 from trimaran.client.credentials import TemporaryKey, find_key
 from trimaran.client.errors import without_password
+from trimaran.client.saved_keys import SAVED_KEY_VARIABLE, key_for
 from trimaran.common.pem import context_trusting
 
 DEFAULT_URL = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702"
@@ -29,7 +30,7 @@ class Settings:
         self, urls: str | None, access_key: str | TemporaryKey | None, ca_file: str | None, media_type: str
     ) -> None:
         given = urls or os.environ.get("TRIMARAN_URL") or DEFAULT_URL
-        access_key = find_key(access_key)
+        access_key = find_key(access_key) or key_for(os.environ.get(SAVED_KEY_VARIABLE, ""), given.split(","))
         named = [url.strip().rstrip("/") for url in given.split(",") if url.strip()]
         self.urls = [_with_scheme(url, has_key=bool(access_key)) for url in named]
         for url in self.urls or [given]:

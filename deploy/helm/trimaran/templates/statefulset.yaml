@@ -67,11 +67,6 @@ spec:
       containers:
         - name: node
           {{- include "trimaran.container" . | nindent 10 }}
-            {{- if not (hasKey .Values.config "local_same_user") }}
-            # Keeps a mesh's sidecar out until the first access key exists.
-            - name: TRIMARAN_LOCAL_SAME_USER
-              value: "true"
-            {{- end }}
             {{- if $adminKey }}
             # As a variable, this setting also gives the key to the commands that you run with `kubectl exec`.
             - name: TRIMARAN_ADMIN_KEY_FILE

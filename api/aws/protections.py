@@ -1,0 +1,31 @@
+"""Finds SQS and SNS attributes that ask for a protection which the cluster does not provide.
+
+A cluster with access keys refuses them. One without keys protects nothing anyway, and accepts them, so that a
+production set-up also runs on a developer's machine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from trimaran.api.aws.policies import has_deny
+from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.diagnosis.encryption import Encryption
+
+
+def missing_protection(
+    router: ShardRouter, attributes: Mapping[str, str], stored: Mapping[str, str]
+) -> tuple[str, str] | None:
+    """Return the name of such an attribute and the reason, or None. A value that is already `stored` is accepted."""
+    for name, text in attributes.items():
+        if text == stored.get(name):
+            continue
+        if name == "Policy" and has_deny(text):
+            return name, "Trimaran does not enforce policies. Remove the Deny, and limit the access keys instead."
+        is_encryption = (name == "KmsMasterKeyId" and text) or (name, text) == ("SqsManagedSseEnabled", "true")
+        if is_encryption and Encryption(router.status(), router.shard_0.self_checks()).state == "off":
+            return (
+                name,
+                "The storage is not encrypted. Give every node a --storage-key, or omit the attribute.",
+            )
+    return None
