@@ -86,8 +86,8 @@ async def post(visit: Visit) -> web.Response:
     differences = _differences(queue, fields.join_parts(visit.form))
     new = {each.name: fields.value_of(each.name, each.new) for each in differences}
     loss = ""
-    # The Undo button saves without first showing the review page, and marks its form as `unreviewed`. If the undo would
-    # drop messages, show the review page instead of saving.
+    # A form is `unreviewed` if its page showed no loss, as with the Undo button. If saving it would drop messages, show
+    # the review page instead.
     if do != "save" or "unreviewed" in visit.form:
         loss = (await visit.call("POST", path_of(name, "loss", "check"), new, returns=LossOut))["description"]
     saved = await _save(visit, name, differences, new) if do == "save" and not loss else None
@@ -99,8 +99,9 @@ async def post(visit: Visit) -> web.Response:
 async def _save(visit: Visit, name: str, differences: list[Difference], new: dict[str, Any]) -> QueuePutOut:
     """Set the new values if the old ones are still current, in one atomic step. Raises `Problem`."""
     old = {each.name: fields.value_of(each.name, each.old) for each in differences}
+    path = path_of(name) + ("" if "unreviewed" in visit.form else "?confirm=true")
     try:
-        return await visit.call("PATCH", path_of(name), new | {"instead_of": old}, returns=QueuePutOut)
+        return await visit.call("PATCH", path, new | {"instead_of": old}, returns=QueuePutOut)
     except Problem as problem:
         if problem.slug == _CHANGED:
             raise _changed(f"Another user changed {' or '.join(old) or 'the settings'} in the meantime.") from None

@@ -17,6 +17,8 @@ from trimaran.api.gateway.context import CONTEXT
 from trimaran.api.gateway.submit import query, router_of, submit
 from trimaran.api.http.problem import SERVER, Problem, invalid, refused
 from trimaran.api.http.request import SETTINGS, integer, queue_name, read, respond
+from trimaran.api.native.confirmation import CONFIRM
+from trimaran.api.native.deletions import check_push_target_deletion
 from trimaran.api.native.owners import OWNER, is_from_program
 from trimaran.api.native.push_formats import (
     PushTargetIn,
@@ -125,6 +127,7 @@ async def resume_push_target(request: web.Request) -> web.Response:
 
 async def delete_push_target(request: web.Request) -> web.Response:
     """Delete a queue's push target. Its messages stay, and requests in flight finish."""
+    await check_push_target_deletion(request, queue_name(request))
     await submit(request, DeletePushTarget(queue_name(request)))
     return web.Response(status=204, headers={"Server": SERVER})
 
@@ -286,6 +289,6 @@ ROUTES = Section.PUSH.routes(
     Example("/v1/queues/hooks/push/resume", response=_TARGET),
     Route("POST", f"{_PATH}/test", test_push_target, Right.MANAGE, PushTrialIn, {200: PushTrialOut}),
     Example("/v1/queues/hooks/push/test", {"body": "ahoy"}, response=_TRIAL),
-    Route("DELETE", _PATH, delete_push_target, Right.MANAGE, None, {204: None}, [KEY]),
+    Route("DELETE", _PATH, delete_push_target, Right.MANAGE, None, {204: None}, [KEY, CONFIRM]),
     Example("/v1/queues/hooks/push", status=204),
 )

@@ -17,6 +17,8 @@ from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, re
 from trimaran.api.http.request import MESSAGE_ID_MAX, choice, integer, queue_name, read, read_bytes, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.input.losses import Loss
+from trimaran.api.native.confirmation import CONFIRM, is_confirmed, require_confirmation
+from trimaran.api.native.deletions import check_queue_deletion
 from trimaran.api.native.filters import FilterTimeoutOut, filter_timeout
 from trimaran.api.native.losses import look_up, loss_of
 from trimaran.api.native.owners import OWNER, is_from_program
@@ -161,7 +163,8 @@ async def put_queue(request: web.Request) -> web.Response:
     if only_new and request[GRANT].missing(put) is not None:
         # The key lacks the right to create this queue, but may learn that it exists (`api.access.declarations`).
         put = msgspec.structs.replace(put, declared=[*given])
-    loss = None if put.only_new or old is None else await loss_of(request, old, settings)
+    if old is not None and not put.only_new:
+        await _check_loss_is_meant(request, old, put)
     try:
         outcome = (await submit(request, put)).outcome
     except Problem as problem:
@@ -172,7 +175,7 @@ async def put_queue(request: web.Request) -> web.Response:
             warning = "the request has no body, so the queue keeps its settings; send {} to reset them"
             out.warnings = [warning] if out.warnings is UNSET else [warning, *out.warnings]
         return respond(request, out)
-    return respond(request, _put_out(request, name, settings, outcome, loss), 201 if outcome.created else 200)
+    return respond(request, _put_out(request, name, settings, outcome), 201 if outcome.created else 200)
 
 
 async def read_put(request: web.Request, name: str) -> tuple[dict[str, Any], QueueSettings, QueueInfo | None]:
@@ -230,15 +233,24 @@ async def _change_settings(
         put = PutQueue(
             name, settings, instead_of=before, by_program=by_program, declared=[*given] if by_program else []
         )
-        loss = await loss_of(request, info, settings)
+        if before == info.settings:
+            await _check_loss_is_meant(request, info, put)
         try:
             outcome = (await submit(request, put)).outcome
         except Problem as problem:
             if problem.slug != SETTINGS_CHANGED.replace("_", "-") or before != info.settings:
                 raise
             continue
-        return _put_out(request, name, settings, outcome, loss)
+        return _put_out(request, name, settings, outcome)
     raise refused(Refused(SETTINGS_CHANGED))
+
+
+async def _check_loss_is_meant(request: web.Request, queue: QueueInfo, put: PutQueue) -> None:
+    """Raise `Problem` if `put` would drop messages without a confirmation. A missing right is refused later."""
+    if is_confirmed(request) or request[GRANT].missing(put) is not None:
+        return
+    if (loss := await loss_of(request, queue, put.settings)) is not None:
+        require_confirmation(request, f"This change {loss.description}.")
 
 
 def _given(some: msgspec.Struct) -> dict[str, Any]:
@@ -271,13 +283,9 @@ def check_settings(name: str, settings: QueueSettings, old: QueueSettings | None
             raise problem
 
 
-def _put_out(
-    request: web.Request, name: str, settings: QueueSettings, outcome: QueuePut, loss: Loss | None
-) -> QueuePutOut:
+def _put_out(request: web.Request, name: str, settings: QueueSettings, outcome: QueuePut) -> QueuePutOut:
     out = QueuePutOut(name, _settings(settings, _too_new(request)), outcome.changed)
     warnings = []
-    if loss is not None and outcome.changed:
-        warnings.append(f"this change {loss.description}")
     if outcome.dead_letter_queue_missing:
         missing = settings.dead_letter_queue
         stays = f"there is no queue {missing} yet; until it is created, dead letters stay in this queue"
@@ -306,6 +314,7 @@ async def get_queue(request: web.Request) -> web.Response:
 async def delete_queue(request: web.Request) -> web.Response:
     """Delete a queue and all its messages."""
     last_id = integer(request, "last_id", 0, 0, MESSAGE_ID_MAX) if "last_id" in request.query else None
+    await check_queue_deletion(request, queue_name(request))
     await submit(request, DeleteQueue(queue_name(request), last_id=last_id))
     return web.Response(status=204, headers={"Server": SERVER})
 
@@ -376,7 +385,7 @@ _DEAD_LETTER_LIMIT = in_query(
     {"enum": [*_DEAD_LETTERS_FIT], "default": "current"},
     "Whether the dead-letter queue will have a size limit, if you are about to create or change it too.",
 )
-_DECLARES = (KEY, OWNER)
+_DECLARES = (KEY, OWNER, CONFIRM)
 ROUTES = Section.QUEUES.routes(
     Route("GET", "/v1/queues", list_queues, Right.LOOK, None, {200: QueuesOut}, PAGE),
     Example("/v1/queues?limit=100"),
@@ -396,7 +405,7 @@ ROUTES = Section.QUEUES.routes(
     Example("/v1/queues/orders/loss/check", {"retention_ms": 3_600_000}),
     Route("GET", "/v1/queues/{queue}", get_queue, Right.LOOK, None, {200: QueueOut}, [CONSISTENCY]),
     Example("/v1/queues/orders?consistency=local"),
-    Route("DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY, _LAST_ID]),
+    Route("DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY, _LAST_ID, CONFIRM]),
     Example("/v1/queues/orders", status=204),
     Route("POST", "/v1/queues/{queue}/pause", pause_queue, Right.MANAGE, None, {200: QueuePutOut}, [KEY]),
     Example("/v1/queues/orders/pause"),

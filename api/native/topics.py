@@ -25,6 +25,8 @@ from trimaran.api.http.request import (
     respond,
 )
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.confirmation import CONFIRM
+from trimaran.api.native.deletions import check_subscription_deletion, check_topic_deletion
 from trimaran.api.native.filters import FilterIn, read_filter
 from trimaran.api.native.losses import look_up
 from trimaran.api.native.owners import OWNER, is_from_program
@@ -209,7 +211,9 @@ async def get_topic(request: web.Request) -> web.Response:
 
 async def delete_topic(request: web.Request) -> web.Response:
     """Delete a topic and its subscriptions."""
-    await submit(request, DeleteTopic(queue_name(request, "topic")))
+    topic = queue_name(request, "topic")
+    await check_topic_deletion(request, topic)
+    await submit(request, DeleteTopic(topic))
     return web.Response(status=204, headers={"Server": SERVER})
 
 
@@ -280,7 +284,10 @@ async def get_subscription(request: web.Request) -> web.Response:
 
 async def delete_subscription(request: web.Request) -> web.Response:
     """Delete a subscription."""
-    await submit(request, DeleteSubscription(queue_name(request, "topic"), queue_name(request, "subscription")))
+    topic = queue_name(request, "topic")
+    name = queue_name(request, "subscription")
+    await check_subscription_deletion(request, topic, name)
+    await submit(request, DeleteSubscription(topic, name))
     return web.Response(status=204, headers={"Server": SERVER})
 
 
@@ -297,7 +304,7 @@ ROUTES = Section.TOPICS.routes(
     Example("/v1/topics/news", {}, 201, {"topic": "news", "fifo": False, "changed": True}),
     Route("GET", _TOPIC, get_topic, Right.LOOK, None, {200: TopicOut}, [CONSISTENCY]),
     Example("/v1/topics/shop"),
-    Route("DELETE", _TOPIC, delete_topic, Right.MANAGE, None, {204: None}, [KEY]),
+    Route("DELETE", _TOPIC, delete_topic, Right.MANAGE, None, {204: None}, [KEY, CONFIRM]),
     Example("/v1/topics/shop", status=204),
     Route("GET", f"{_TOPIC}/subscriptions", list_subscriptions, Right.LOOK, None, {200: SubscriptionsOut}, PAGE),
     Example("/v1/topics/shop/subscriptions"),
@@ -313,6 +320,6 @@ ROUTES = Section.TOPICS.routes(
     Example("/v1/topics/shop/subscriptions/large", {"queue": "hooks", "pattern": "orders.*", "filter": _LARGE}, 201),
     Route("GET", _SUBSCRIPTION, get_subscription, Right.LOOK, None, {200: SubscriptionOut}, [CONSISTENCY]),
     Example("/v1/topics/shop/subscriptions/mails"),
-    Route("DELETE", _SUBSCRIPTION, delete_subscription, Right.SUBSCRIBE, None, {204: None}, [KEY]),
+    Route("DELETE", _SUBSCRIPTION, delete_subscription, Right.SUBSCRIBE, None, {204: None}, [KEY, CONFIRM]),
     Example("/v1/topics/shop/subscriptions/mails", status=204),
 )

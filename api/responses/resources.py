@@ -490,6 +490,16 @@ class QuotaPutOut(TypedDict):
     limits: QuotaIn
 
 
+class PushCheckOut(TypedDict):
+    differences: list[str]
+    not_compared: NotRequired[list[str]]
+    rotation_refused: NotRequired[bool]
+
+
+class ScheduleCheckOut(TypedDict):
+    settings: dict[str, Any]
+
+
 class OwnerOut(TypedDict):
     resource: str
     scope: list[str]

@@ -33,10 +33,8 @@ _UNREAD = {
     "HoldersOut",
     "MemberOut",
     "ProducersOut",
-    "PushCheckOut",
     "PushTargetsOut",
     "ResultPageOut",
-    "ScheduleCheckOut",
     "TemporaryKeyOut",
     "WorkflowUploadedOut",
 }

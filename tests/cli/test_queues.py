@@ -43,7 +43,7 @@ async def test_queue_create_does_not_overwrite_an_existing_queue(trimaran: Trima
     assert (await trimaran("queues", "create", "mails", "--set", "attempts_max=2"))[0] == 0
     code, _, output = await trimaran("queues", "create", "mails", "--lease", "1m")
     assert code == 1
-    assert "trimaran queues set mails lease_ms=60000" in output
+    assert "trimaran queues set mails lease=60s" in output
     assert await settings(trimaran, "mails") == before
 
 
@@ -82,10 +82,7 @@ async def test_setting_that_takes_json_shows_an_example_that_works(trimaran: Tri
     assert (code, output, "for example" in hints) == (0, "queue q is changed\n", False)
 
 
-async def test_queue_create_with_set_changes_only_the_named_settings_of_an_existing_queue(trimaran: Trimaran) -> None:
-    await trimaran("queues", "create", "mails", "--lease", "5s")
-    before = await settings(trimaran, "mails")
+async def test_repeated_queue_create_reports_no_change(trimaran: Trimaran) -> None:
     for changed in (True, False):
-        code, output, error = await trimaran("queues", "create", "mails", "--set", "attempts_max=3", "--json")
-        assert (code, json.loads(output)["changed"], "attempts_max" in error) == (0, changed, changed)
-        assert await settings(trimaran, "mails") == before | {"attempts_max": 3}
+        code, output, _ = await trimaran("queues", "create", "mails", "--set", "attempts_max=3", "--json")
+        assert (code, json.loads(output)["changed"]) == (0, changed)

@@ -298,7 +298,7 @@ def test_add_of_a_ninth_node_ends_once_it_has_caught_up(node):
 
 def test_remove_of_a_node_with_replicas_points_to_drain(node):
     node.answers["DELETE /v1/cluster/members/n4"] = [Refused(409, {"type": "urn:trimaran:node-has-replicas"})]
-    code, _, err = node.run("cluster remove n4")
+    code, _, err = node.run("cluster remove n4 --yes")
     assert (code, "trimaran cluster drain n4" in err) == (1, True)
 
 
@@ -306,8 +306,11 @@ def test_replace_moves_the_replicas_before_it_removes_the_node(node):
     removal = "DELETE /v1/cluster/members/n4"
     node.answers = {CLUSTER: [members(7, 2)], SHARDS: [sharded()], "PUT /v1/cluster/members/n7": [{}], removal: [{}]}
     node.carries_out(plan(MOVE), change(), change(failure="No space."), change())
-    assert (node.run("cluster replace n4 n7 a:1")[0], node.sent(removal)) == (1, [])
-    assert (node.run("cluster replace n4 n7 a:1")[0], node.requests[-1][0]) == (0, removal)
+    for line in ("cluster remove n4", "cluster replace n4 n7 a:1"):
+        node.requests.clear()
+        assert (node.run(line)[0], [each for each, *_ in node.requests if not each.startswith("GET")]) == (2, [])
+    assert (node.run("cluster replace n4 n7 a:1 --yes")[0], node.sent(removal)) == (1, [])
+    assert (node.run("cluster replace n4 n7 a:1 --yes")[0], node.requests[-1][0]) == (0, removal)
     assert node.sent(PLAN) == [{"kind": "move", "shard": 2, "leaving": "n4", "nodes": ["n7"]}] * 2
 
 

@@ -135,7 +135,7 @@ async def test_apply_orders_dependent_changes(operator):
     await operator.apply('quotas."*".queues = 1\nqueues.z.dead_letters_from = []\n' + subscription.format("a"))
     operator.node.client.asked.clear()
     text = 'quotas."*".queues = 2\nqueues.z.dead_letters_from = ["a"]\nqueues.a.dead_letter_queue = "z"\n'
-    await operator.apply(text + subscription.format("b"), "--prune")
+    await operator.apply(text + subscription.format("b"), "--prune", "--yes")
     asked = list(map(repr, operator.node.client.asked))
     put, deleted = (
         [n for n, each in enumerate(asked) if kind.__name__ in each] for kind in (PutSubscription, DeleteSubscription)
@@ -151,7 +151,7 @@ async def test_apply_says_where_it_stopped_and_continues(operator, monkeypatch):
     text = "[queues.a]\n[queues.b]\n[queues.c]\n"
     assert "Stopped after 2 of 3 changes" in await operator.apply(text, code=1)
     monkeypatch.setenv("TRIMARAN_KEY", f"{'A' * 20}:secret")
-    assert "1 to create, 0 to update, 1 to delete" in await operator.apply(text, "--prune")
+    assert "1 to create, 0 to update, 1 to delete" in await operator.apply(text, "--prune", "--yes")
 
 
 @pytest.mark.extended

@@ -1,4 +1,4 @@
-"""`trimaran apply --prune` asks before it drops workflows, and with `--strict` before it cuts off consumers."""
+"""`trimaran apply --prune` asks before it deletes anything, and says which workflows and consumers that affects."""
 
 import asyncio
 
@@ -55,8 +55,8 @@ async def test_prune_asks_before_it_deletes_an_empty_queue_with_a_consumer(opera
         return type(reply)(waiting, reply.block) if operation == ListWaiting("publish") else reply
 
     monkeypatch.setattr(operator.node.client, "submit", with_a_consumer)
-    assert "which have 2 waiting receives" in await operator.apply("[queues.resize]", "--prune", "--strict", code=2)
-    await operator.apply("[queues.publish]", "--prune")
+    assert "which have 2 waiting receives" in await operator.apply("[queues.resize]", "--prune", code=2)
+    assert "waiting receive" not in await operator.apply("[queues.publish]", "--prune", "--yes")
 
 
 @pytest.mark.parametrize(
@@ -72,36 +72,30 @@ async def test_prune_asks_before_it_deletes_an_empty_queue_with_a_consumer(opera
 async def test_prune_asks_before_it_cuts_off_a_subscriber(operator, rest, error):
     push = f"push.url = '{operator.endpoint.url}'"
     await operator.apply(f"[queues.a]\n{push}\n[topics.t.subscriptions.s]\nqueue = 'a'")
-    assert (error or "Applied.") in await operator.apply(
-        rest.format(push=push), "--prune", "--strict", code=2 if error else 0
-    )
-    if error:
-        assert error in await operator.apply(rest.format(push=push), "--prune")
+    plan = await operator.diff(rest.format(push=push), "--prune", code=5)
+    assert error in plan if error else "!" not in plan
+    await operator.apply(rest.format(push=push), "--prune", code=0 if "pattern" in rest else 2)
+    await operator.apply(rest.format(push=push), "--prune", "--yes")
+
+
+async def test_interruption_without_a_deletion_needs_confirmation(operator):
+    file = "[queues.a]\n[queues.b]\n[topics.t.subscriptions.s]\nqueue = '{}'"
+    await operator.apply(file.format("a"))
+    assert "! stops its messages to the queue a" in await operator.apply(file.format("b"), code=2)
 
 
 async def test_prune_asks_before_a_file_with_only_a_scope_deletes_everything(operator):
     await operator.apply('scope = "a*"\n[queues.a]')
-    assert "deletes everything that the file owns" in await operator.apply(
-        'scope = "a*"', "--prune", "--strict", code=2
-    )
-    await operator.apply('scope = "a*"', "--prune")
+    assert "deletes 1 resource" in await operator.apply('scope = "a*"', "--prune", code=2)
+    await operator.apply('scope = "a*"', "--prune", "--yes")
     assert await operator.export() == ""
-
-
-async def test_prune_in_a_script_keeps_a_subscription_in_use_that_the_file_has_not_applied(operator):
-    await operator.apply("[queues.a]\n[queues.old]\n[topics.t]")
-    await operator.http("PUT", "topics/t/subscriptions/s", {"queue": "a"})
-    plan = await operator.apply("[queues.a]", "--prune", "--json")
-    assert [each["table"] for each in plan["changes"]] == ["queues.old"]
-    assert plan["not_in_file"] == ["topics.t", "topics.t.subscriptions.s"]
-    assert "2 to delete" in await operator.apply("[queues.a]", "--prune", "--yes")
 
 
 @pytest.mark.parametrize(
     ("tokens", "warning"),
-    [(["apply", "--prune"], "has not applied them: queues.a"), (["topics", "delete", "t"], "subscriptions (1)")],
+    [(["apply", "--prune"], "has not applied them: queues.a"), (["topics", "delete", "t"], "1 subscription")],
 )
-async def test_deletion_for_others_can_be_cancelled_in_a_terminal_and_warns_in_a_script(
+async def test_deletion_for_others_is_a_question_in_a_terminal_and_needs_yes_in_a_script(
     operator, monkeypatch, tokens, warning
 ):
     for path, body in (("queues/a", {}), ("topics/t", {}), ("topics/t/subscriptions/s", {"queue": "a"})):
@@ -109,9 +103,11 @@ async def test_deletion_for_others_can_be_cancelled_in_a_terminal_and_warns_in_a
     operator.file.write_text("[queues.b]")
     tokens = [*tokens, str(operator.file)][:3]
     with monkeypatch.context() as terminal:
-        operator.watch_in_terminal(terminal, presses_ctrl_c=True)
-        assert "Ctrl-C cancels" in await operator.run(*tokens, code=130)
-    assert warning in await operator.run(*tokens)
+        operator.answer_in_terminal(terminal, "")
+        assert "Continue?" in await operator.run(*tokens, code=1)
+    assert warning in await operator.run(*tokens, code=2)
+    assert (await operator.http("GET", "topics/t"))["subscriptions"] == 1
+    await operator.run(*tokens, "--yes")
     assert (await operator.http("GET", "topics"))["topics"] == []
 
 

@@ -4,11 +4,13 @@ import pytest
 
 from tests.api.keys import make_key
 from tests.console.visitor import Visitor
+from trimaran import AsyncClient, Conflict
+from trimaran.tasks import App
 
 LOSS = "drops up to 37 messages older than the retention"
 SHORTER = {"retention_ms": 90 * 60_000}
 UNDO = {"do": "save", "unreviewed": "1"}
-COMMANDS = [("set", "a", "retention=90m"), ("create", "a", "--set", "retention=90m")]
+COMMAND = ("queues", "set", "a", "retention=90m")
 
 
 @pytest.fixture(autouse=True)
@@ -26,11 +28,14 @@ async def remaining(operator):
 
 
 @pytest.mark.parametrize("method", ["PUT", "PATCH"])
-async def test_response_warns_of_the_loss_that_the_check_predicted(operator, method):
+async def test_request_must_confirm_the_loss_that_the_check_predicted(operator, method):
     assert await operator.http("POST", "queues/a/loss/check", SHORTER) == {"messages_dropped": 37, "description": LOSS}
     assert "warnings" not in await operator.http(method, "queues/a", {"retention_ms": 3 * 3_600_000})
+    async with operator.node.http.request(method, "/v1/queues/a", json=SHORTER) as response:
+        problem = await response.json(content_type=None)
+    assert (problem["type"], problem["detail"]) == ("urn:trimaran:confirmation-required", f"This change {LOSS}.")
     assert await remaining(operator) == 42
-    assert (await operator.http(method, "queues/a", SHORTER))["warnings"] == [f"this change {LOSS}"]
+    await operator.http(method, "queues/a?confirm=true", SHORTER)
     assert await remaining(operator) == 5
 
 
@@ -42,20 +47,18 @@ async def test_expired_messages_are_safe_only_in_an_unlimited_dead_letter_queue(
     assert (await operator.http("POST", "queues/a/loss/check", change))["messages_dropped"] == count
 
 
-@pytest.mark.parametrize("command", COMMANDS)
-async def test_script_needs_yes_only_for_a_loss(operator, command):
+async def test_script_needs_yes_only_for_a_loss(operator):
     await operator.run("queues", "set", "a", "retention=3h")
-    assert LOSS in await operator.run("queues", *command, code=2)
+    assert LOSS in await operator.run(*COMMAND, code=2)
     assert await remaining(operator) == 42
-    await operator.run("queues", *command, "--yes")
+    await operator.run(*COMMAND, "--yes")
     assert (operator.err.count(LOSS), LOSS in operator.out, await remaining(operator)) == (1, False, 5)
 
 
-@pytest.mark.parametrize("command", COMMANDS)
 @pytest.mark.parametrize(("typed", "code", "left"), [("", 1, 42), ("y", 0, 5)])
-async def test_terminal_asks_before_a_loss(operator, monkeypatch, command, typed, code, left):
+async def test_terminal_asks_before_a_loss(operator, monkeypatch, typed, code, left):
     operator.answer_in_terminal(monkeypatch, typed)
-    await operator.run("queues", *command, code=code)
+    await operator.run(*COMMAND, code=code)
     assert LOSS in operator.err
     assert await remaining(operator) == left
 
@@ -68,6 +71,27 @@ async def test_console_shows_the_loss_before_it_saves(operator, do):
     assert await remaining(operator) == 42
     await visitor.send("/queues/a/settings", form | {"do": "save"})
     assert await remaining(operator) == 5
+
+
+async def test_console_confirms_no_loss_that_its_review_did_not_show(operator):
+    visitor = Visitor(operator.node)
+    form = {"was.retention_ms": "0", "retention_ms": "150m"}
+    review = await visitor.send("/queues/a/settings", form | {"do": "review"})
+    operator.node.client.pass_time(3_600_000)
+    (shown,) = (each for each in review.forms if "retention_ms" in each)
+    assert LOSS in (await visitor.send("/queues/a/settings", shown | {"do": "save"})).text
+    assert await remaining(operator) == 42
+
+
+@pytest.mark.parametrize("declared", ["a", "b"])
+async def test_program_that_declares_a_loss_is_told_the_command_that_confirms_it(operator, declared):
+    app = App(queue=declared, queues={"a": {"retention": 5400}, "b": {"dead_letter_queue": "a"}})
+    async with AsyncClient(f"http://127.0.0.1:{operator.node.port}") as client:
+        with pytest.raises(Conflict, match=f"{LOSS}.*trimaran queues set a retention=5400s"):
+            await app.create_queue(client.queue(declared, str))
+        assert await remaining(operator) == 42
+        await operator.run(*COMMAND, "--yes")
+        await app.create_queue(client.queue(declared, str))
 
 
 async def test_console_undoes_a_harmless_change_at_once(operator):

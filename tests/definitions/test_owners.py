@@ -41,7 +41,7 @@ async def test_subscription_belongs_to_the_team_of_its_queue(operator):
     assert "subscriptions" not in await operator.export("--scope", "shop-*")
     assert await operator.export("--scope", "billing-*") == f"{BILLING}{SUBSCRIPTION}".replace("\n[", "\n\n[")
     assert operator.err == ""
-    assert "! stops its messages to the queue billing-in" in await operator.apply(BILLING, "--prune")
+    assert "! stops its messages to the queue billing-in" in await operator.apply(BILLING, "--prune", "--yes")
     assert await subscriptions(operator) == []
 
 
@@ -116,7 +116,7 @@ async def test_resource_of_another_file_is_not_pruned_until_it_is_taken_over(ope
         assert "--take-over: queues.shop-audit" in await operator.apply(text)
         assert "No changes." in await operator.apply(SHOP, "--prune")
     await operator.apply(text.replace("1m", "2m"), "--take-over", "--strict")
-    assert "1 to delete" in await operator.apply(SHOP.replace('"]', '", "cart-*"]'), "--prune")
+    assert "1 to delete" in await operator.apply(SHOP.replace('"]', '", "cart-*"]'), "--prune", "--yes")
 
 
 async def test_resources_of_aws_clients_are_not_pruned_until_a_file_defines_them(operator):
@@ -133,7 +133,7 @@ async def test_resources_of_aws_clients_are_not_pruned_until_a_file_defines_them
     assert "can prune them: queues.jobs, topics.news" in output
     assert await operator.export("--without-programs") == everything
     assert "No changes." in await operator.diff('scope = ["jobs", "news"]', "--prune")
-    assert "3 to delete" in await operator.apply("[queues.mine]", "--prune")
+    assert "3 to delete" in await operator.apply("[queues.mine]", "--prune", "--yes")
 
 
 async def test_resources_of_the_python_client_and_those_that_they_need_are_pruned_only_with_all(operator):
@@ -165,8 +165,8 @@ async def test_file_is_recognised_after_an_edit_of_its_scope(operator, scope, qu
     await operator.apply(
         'scope = ["a*", "b*", "unused"]\nqueues = { a1 = {}, a2 = {}, b = {} }\nquotas."a*".queues = 9'
     )
-    await operator.apply(text := f"scope = {scope}\n[queues.{queue}]\nfair = true")
-    assert ("3 to delete" if is_same_file else "No changes.") in await operator.apply(text, "--prune")
+    await operator.apply(text := f"scope = {scope}\n[queues.{queue}]\nfair = true", "--yes")
+    assert ("3 to delete" if is_same_file else "No changes.") in await operator.apply(text, "--prune", "--yes")
 
 
 async def test_known_file_takes_over_only_the_resources_that_it_defines(operator):
@@ -240,8 +240,7 @@ async def test_prune_leaves_the_subscription_of_a_program_to_a_deleted_queue(ope
     await operator.apply("[queues.a]\n[topics.t]")
     header = {"Trimaran-Owner": "program"}
     await operator.node.http.put("/v1/topics/t/subscriptions/s", json={"queue": "a"}, headers=header)
-    assert "! cuts off [topics.t.subscriptions.s]" in await operator.apply("[topics.t]", "--prune", "--strict", code=2)
-    assert (await operator.apply("[topics.t]", "--prune", "--json"))["not_in_file"] == ["queues.a"]
+    assert "! cuts off [topics.t.subscriptions.s]" in await operator.apply("[topics.t]", "--prune", code=2)
     assert "1 to delete" in await operator.apply("[topics.t]", "--prune", "--yes")
 
 

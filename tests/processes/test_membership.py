@@ -74,7 +74,7 @@ async def test_membership_grows_to_five_and_shrinks_to_three_under_load(tmp_path
         other = next(name for name in ("n1", "n2", "n3") if name != leader)
         for gone in (leader, other):
             load.names.remove(gone)
-            assert await trimaran(cluster, "n5", "cluster", "remove", gone) == 0
+            assert await trimaran(cluster, "n5", "cluster", "remove", gone, "--yes") == 0
             await check_removed(cluster, gone)
         stayed = list(load.names)
         await progress(load, 300)
@@ -105,7 +105,7 @@ async def test_node_replacement_works_and_non_members_log_why_they_are_rejected(
         await wait_for_log(
             cluster, "n2", f"n2 is not a member of this cluster (n1): add it with trimaran cluster add n2 {two.raft}"
         )
-        assert await trimaran(cluster, "n1", "cluster", "replace", "n1", "n2", two.raft) == 0
+        assert await trimaran(cluster, "n1", "cluster", "replace", "n1", "n2", two.raft, "--yes") == 0
         await check_removed(cluster, "n1")
         await cluster.ready("n2")
         await wait_for_voters(cluster, "n2", "n2")

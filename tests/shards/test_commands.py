@@ -74,7 +74,7 @@ async def test_local_cluster_is_sharded_split_further_and_restarted(tmp_path) ->
         assert "There is no shard 9" in await operator.run("shards assign post* --to 9", 1)
         assert "Done" in await operator.run("shards move 3 --from n2")
         assert "shop-a, shop-dead 3 2" in " ".join((await operator.run("shards families")).split())
-        assert "trimaran cluster drain n3" in await operator.run("cluster remove n3", 1)
+        assert "trimaran cluster drain n3" in await operator.run("cluster remove n3 --yes", 1)
         assert "No other node can take" in await operator.run("cluster drain n3", 1)
         assert b"shard 3" in local.ask("GET", "/console/queues/shop-a")
         assert b"shop-*, mail*" in local.ask("GET", "/console/shards")

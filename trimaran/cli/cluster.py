@@ -16,6 +16,7 @@ from trimaran.cli.shards.command import drain
 from trimaran.cli.terminal.client import Client, Refused, Unavailable
 from trimaran.cli.terminal.output import CommandError, Exit, print_line, print_stderr, print_table
 from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
+from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.replicas import is_ready, replicas_by_shard
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.upgrade import may_stop, upgrade
@@ -135,7 +136,7 @@ def move(client: Client, name: Name, address: Address, /) -> Result:
 
 @cluster.command
 @runner
-def remove(client: Client, name: Name, /) -> Result:
+def remove(client: Client, name: Name, /, *, yes: Yes = False) -> Result:
     """Remove a member permanently, even the leader. Its name cannot be used again.
 
     This fails if the remaining nodes would have no quorum. For example, a healthy node of three cannot be removed while
@@ -146,6 +147,7 @@ def remove(client: Client, name: Name, /) -> Result:
     trimaran cluster remove n3
     ```
     """
+    _confirm_removal(name, yes=yes)
     try:
         client.request("DELETE", _path(name))
     except Refused as refused:
@@ -166,6 +168,7 @@ def replace(
     /,
     *,
     timeout_s: Timeout = 3600,
+    yes: Yes = False,
 ) -> Result:
     """Add a node, wait until it votes, and remove another. If interrupted, run it again to resume.
 
@@ -178,12 +181,18 @@ def replace(
     names = {node["name"] for node in client.request("GET", "/v1/cluster", returns=Status)["nodes"]}
     if old not in names and new not in names:
         raise CommandError(f"{old} is not a member: the members are {', '.join(sorted(names))}")
+    if old in names:
+        _confirm_removal(old, yes=yes)
     response = _add(client, new, address, timeout_s)
     if len(response["shards"]) > 1:
         move_replicas(client, old, new)
     print_stderr(f"{new} has caught up: removing {old}")
     client.request("DELETE", _path(old))
     return _changed(client, f"{new} has replaced {old}. {_removed(old)}")
+
+
+def _confirm_removal(name: str, *, yes: bool) -> None:
+    confirm(f"This removes {name} permanently: neither its name nor its data can be used again.", yes=yes)
 
 
 def _add(client: Client, name: str, address: str, timeout_s: int) -> Status:

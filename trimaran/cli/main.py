@@ -103,11 +103,8 @@ COMMANDS = {
 
 SYNONYMS = {"ls": "list", "help": "--help"}
 VERBS = {
-    **{group: {"create": "set"} for group in ("schedules", "quotas", "push")},
     **{group: {"list": "status", "show": "status"} for group in ("cluster", "shards", "encryption", "outbox")},
-    **{
-        group: {"create": "register", "set": "register", "delete": "unregister"} for group in ("producers", "consumers")
-    },
+    **{group: {"set": "register", "delete": "unregister"} for group in ("producers", "consumers")},
     "keys": {"delete": "revoke"},
 }
 """Aliases of subcommands, by command group. For example, `trimaran keys delete` runs `trimaran keys revoke`."""

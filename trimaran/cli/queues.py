@@ -12,22 +12,22 @@ from cyclopts import App, Parameter
 from trimaran.api.input.queue_settings import JSON_EXAMPLES, field_name, parse_queue_setting
 from trimaran.api.responses import LossOut, PurgedOut, QueueOut, QueuePutOut, RetriedNowOut
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
+from trimaran.cli.terminal.existing import refuse_differences
 from trimaran.cli.terminal.options import Duration, one_value_each
 from trimaran.cli.terminal.output import (
-    CommandError,
     UsageError,
     print_fields,
     print_stderr,
     print_table,
     printable,
 )
-from trimaran.cli.terminal.prompt import confirm
+from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.runner import Result, runner
+from trimaran.client.declarations import differences, set_command
 from trimaran.storage.settings import QueueSettings
 
 Queue = Annotated[str, Parameter(help="The queue.")]
-AllowLoss = Annotated[bool, Parameter(help="Make the change even if it drops messages.")]
-Confirmed = Annotated[bool, Parameter(alias="-y", help="Confirm the deletion.")]
+Confirmed = Annotated[bool, Parameter(alias="-y", help="Do not ask for confirmation.")]
 
 queues = App(
     name="queues",
@@ -81,9 +81,8 @@ def create(
     set_: Annotated[
         tuple[str, ...], Parameter(name="--set", help="SETTING=VALUE, for any setting: 30s, 10MiB, true, or JSON.")
     ] = (),
-    yes: AllowLoss = False,
 ) -> Result:
-    """Create a queue. If it exists, only the settings named by --set are changed.
+    """Create a queue. If it exists with other values for the given settings, fail and change nothing.
 
     ```
     trimaran queues create orders
@@ -102,32 +101,11 @@ def create(
     except Refused as refused:
         if refused.slug != "queue-exists":
             raise
-        may_change = all(value is None for value in given.values())
-        response = _update_existing(client, queue, settings, may_change=may_change, yes=yes)
+        existing = client.request("GET", path_of("queue", queue), returns=QueueOut)
+        change = differences(existing["settings"], settings)
+        refuse_differences(f"queue {queue}", change, set_command(queue, change))
+        response = cast("QueuePutOut", {**existing, "changed": False})
     return Result(response, f"queue {printable(queue)} is ready", _warnings(response))
-
-
-def _update_existing(
-    client: Client, queue: str, settings: dict[str, Any], *, may_change: bool, yes: bool
-) -> QueuePutOut:
-    """Give an existing queue these settings, and return the queue.
-
-    Raises `CommandError` if a setting differs and `may_change` is false.
-    """
-    existing = client.request("GET", path_of("queue", queue), returns=QueueOut)
-    differing = [name for name, value in settings.items() if existing["settings"].get(name) != value]
-    if not differing:
-        return cast("QueuePutOut", {**existing, "changed": False})
-    if not may_change:
-        wanted = " ".join(f"{name}={json.dumps(settings[name])}" for name in differing)
-        raise CommandError(
-            f"queue {printable(queue)} exists, with other settings: nothing was changed\n"
-            f"Change them with: trimaran queues set {printable(queue)} {printable(wanted)}"
-        )
-    updated = _change(client, queue, settings, yes=yes)
-    if updated["changed"]:
-        print_stderr(f"queue {printable(queue)} existed; changed: {printable(', '.join(differing))}")
-    return cast("QueuePutOut", {**existing, **updated})
 
 
 @queues.command(name="set")
@@ -138,7 +116,7 @@ def set_settings(
     settings: Annotated[tuple[str, ...], Parameter(help="SETTING=VALUE, such as 30s, 10MiB, true, or JSON.")],
     /,
     *,
-    yes: AllowLoss = False,
+    yes: Yes = False,
 ) -> Result:
     """Change some settings of a queue, and keep the others.
 
@@ -216,7 +194,7 @@ def purge(connect: Connect, queue: Queue, /, *, yes: Confirmed = False) -> Resul
     trimaran queues purge orders --yes
     ```
     """
-    _confirm(yes, f"every message of {queue} will be lost")
+    confirm(f"Every message of {printable(queue)} will be lost.", yes=yes)
     response = connect().request("POST", path_of("queue", queue, "purge"), {}, returns=PurgedOut)
     return Result(response, f"queue {printable(queue)} is empty")
 
@@ -230,8 +208,8 @@ def delete(connect: Connect, queue: Queue, /, *, yes: Confirmed = False) -> Resu
     trimaran queues delete orders --yes
     ```
     """
-    _confirm(yes, f"{queue} and every message in it will be lost")
-    connect().request("DELETE", path_of("queue", queue))
+    confirm(f"The queue {printable(queue)} and every message in it will be lost.", yes=yes)
+    connect().request("DELETE", path_of("queue", queue), yes=yes)
     return Result({"queue": queue, "deleted": True}, f"queue {printable(queue)} is deleted")
 
 
@@ -264,18 +242,15 @@ def _json_hint(name: str, value: str) -> str:
     return f"{setting} takes its whole value as JSON, for example: '{setting}={example}'"
 
 
-def _confirm(yes: bool, what: str) -> None:
-    if not yes:
-        raise UsageError(f"{what}: add --yes to confirm")
-
-
 def _change(client: Client, queue: str, settings: dict[str, Any], *, yes: bool) -> QueuePutOut:
     """Change a queue's settings. If that would drop messages, first ask for confirmation, unless `yes` is set."""
+    # A node of release 0.6 demands no confirmation, so the loss is counted first.
     if not yes:
         loss = client.request("POST", path_of("queue", queue, "loss", "check"), settings, returns=LossOut)
         if loss["messages_dropped"]:
-            confirm(f"This {printable(loss['description'])}.", yes=yes)
-    return client.request("PATCH", path_of("queue", queue), settings, returns=QueuePutOut)
+            confirm(f"This change {printable(loss['description'])}.", yes=False)
+            yes = True
+    return client.request("PATCH", path_of("queue", queue), settings, returns=QueuePutOut, yes=yes)
 
 
 def _warnings(response: QueuePutOut) -> list[str]:

@@ -9,6 +9,7 @@ from cyclopts import App, Parameter
 from trimaran.api.input.values import parse_size
 from trimaran.api.responses import QuotaOut, QuotaPutOut, QuotasOut
 from trimaran.cli.terminal.client import Client, Connect, path_of
+from trimaran.cli.terminal.existing import create_or_set, refuse_differences
 from trimaran.cli.terminal.output import as_usage_error, print_table
 from trimaran.cli.terminal.runner import Result, runner
 
@@ -57,21 +58,22 @@ def _cell(result: QuotaOut, column: str) -> str:
     return f"{limit:,}" if used is None else f"{used:,} of {limit:,}"
 
 
-@quotas.command(name="set")
-@runner
-def set_(
+def _put(
     connect: Connect,
     pattern: Pattern,
     /,
     *,
-    queues: Annotated[int, Parameter(help="Maximum number of queues.")] = 0,
-    topics: Annotated[int, Parameter(help="Maximum number of topics.")] = 0,
-    schedules: Annotated[int, Parameter(help="Maximum number of schedules.")] = 0,
-    registrations: Annotated[int, Parameter(help="Maximum number of registered producers and consumers.")] = 0,
-    stored_bytes: Annotated[str, Parameter(help="Maximum size of all messages, such as 10GiB.")] = "0",
-    requests_per_s: Annotated[int, Parameter(help="Maximum requests per second, over all nodes.")] = 0,
+    queues: Annotated[int | None, Parameter(help="Maximum number of queues.")] = None,
+    topics: Annotated[int | None, Parameter(help="Maximum number of topics.")] = None,
+    schedules: Annotated[int | None, Parameter(help="Maximum number of schedules.")] = None,
+    registrations: Annotated[
+        int | None, Parameter(help="Maximum number of registered producers and consumers.")
+    ] = None,
+    stored_bytes: Annotated[str | None, Parameter(help="Maximum size of all messages, such as 10GiB.")] = None,
+    requests_per_s: Annotated[int | None, Parameter(help="Maximum requests per second, over all nodes.")] = None,
+    only_new: bool,
 ) -> Result:
-    """Create or replace a quota. Limits that you omit do not apply.
+    """Create a quota, or change the given limits and keep the others. The value 0 removes a limit.
 
     ```
     trimaran quotas set 'shop-*' --queues 100 --stored-bytes 10GiB
@@ -79,12 +81,22 @@ def set_(
     ```
     """
     with as_usage_error("--stored-bytes"):
-        size = parse_size(stored_bytes)
-    limits = (queues, topics, schedules, registrations, size, requests_per_s)
-    response = connect().request(
-        "PUT", path_of("quota", pattern), dict(zip(_COLUMNS, limits, strict=True)), returns=QuotaPutOut
-    )
+        size = None if stored_bytes is None else parse_size(stored_bytes)
+    limits = zip(_COLUMNS, (queues, topics, schedules, registrations, size, requests_per_s), strict=True)
+    given = {name: limit for name, limit in limits if limit is not None}
+    client = connect()
+    found = client.request("GET", "/v1/quotas", returns=QuotasOut)["quotas"]
+    old = next((each["limits"] for each in found if each["pattern"] == pattern), None)
+    if only_new and old is not None:
+        differing = [name for name, limit in given.items() if old.get(name, 0) != limit]
+        refuse_differences(f"quota {pattern}", differing, "trimaran quotas set")
+    response = client.request("PUT", path_of("quota", pattern), {**(old or {}), **given}, returns=QuotaPutOut)
     return Result(response, f"{pattern} has a quota")
+
+
+_CREATE_HELP = "Create a quota. If it exists with other values for the given limits, fail and change nothing."
+quotas.command(create_or_set(_put, only_new=True, help_=_CREATE_HELP), name="create")
+quotas.command(create_or_set(_put, only_new=False), name="set")
 
 
 @quotas.command

@@ -11,14 +11,15 @@ from cyclopts import App, Parameter
 from trimaran.api.gateway.workers import Worker, group_by_worker
 from trimaran.api.responses import LiveConsumerOut, LiveConsumersOut, RegistrationOut, RegistrationPutOut
 from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.existing import create_or_set, find, refuse_differences
 from trimaran.cli.terminal.messages import describe_call
 from trimaran.cli.terminal.output import TSV, print_line, print_stderr, print_table, printable
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.storage.base.wording import counted
 
 Id = Annotated[str, Parameter(help="The name that sends give as producer, or receives as consumer.")]
-Name = Annotated[str, Parameter(help="A display name. Default: the id.")]
-Type = Annotated[str, Parameter(help="A type, as free text.")]
+Name = Annotated[str | None, Parameter(help="A display name. At first, and if empty, the id.")]
+Type = Annotated[str | None, Parameter(help="A type, as free text.")]
 LIVE_ADVICE = "To see the running consumers and their messages: trimaran consumers live"
 HELD_MAX = 10
 """The maximum number of leased messages that `consumers live` lists for each worker."""
@@ -42,11 +43,16 @@ def _commands(kind: str) -> App:
         found = client.pages(f"/v1/{kind}s", "id", returns=RegistrationOut)
         return Result({f"{kind}s": found}, lambda: _print_registrations(kind, found))
 
-    @runner
-    def register(client: Client, client_id: Id, /, *, name: Name = "", type_: Type = "") -> Result:
-        response = client.request(
-            "PUT", path_of(kind, client_id), {"name": name, "type": type_}, returns=RegistrationPutOut
-        )
+    def register(client: Client, client_id: Id, /, *, name: Name = None, type_: Type = None, only_new: bool) -> Result:
+        path = path_of(kind, client_id)
+        found = find(client, path, returns=RegistrationOut)
+        old = {} if found is None else {"name": found["name"], "type": found["type"]}
+        fields = {"name": client_id if name == "" else name, "type": type_}
+        given = {field: text for field, text in fields.items() if text is not None}
+        if only_new and old:
+            differing = [field for field, text in given.items() if text != old[field]]
+            refuse_differences(f"{kind} {client_id}", differing, f"trimaran {kind}s register")
+        response = client.request("PUT", path, old | given, returns=RegistrationPutOut)
         return Result(response, f"{kind} {printable(client_id)} is registered")
 
     @runner
@@ -55,11 +61,13 @@ def _commands(kind: str) -> App:
         return Result({"id": client_id, "deleted": True}, f"{kind} {printable(client_id)} is unregistered")
 
     list_.__doc__ = f"List registered {kind}s, and when each was last seen."
-    register.__doc__ = f"Register a {kind}, or change its name and type."
+    register.__doc__ = f"Register a {kind}, or change the given name or type."
     unregister.__doc__ = f"Unregister a {kind}. Its messages and leases stay."
     app.default(list_)
     app.command(list_, name="list")
-    app.command(register)
+    create_help = f"Register a {kind}. If it is registered with another name or type, fail and change nothing."
+    app.command(create_or_set(register, only_new=True, help_=create_help), name="create")
+    app.command(create_or_set(register, only_new=False), name="register")
     app.command(unregister)
     return app
 

@@ -6,8 +6,9 @@ from typing import Annotated, Any, Literal
 
 from cyclopts import App, Parameter
 
-from trimaran.api.responses import ScheduleOut, SchedulePutOut
-from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
+from trimaran.api.responses import ScheduleCheckOut, ScheduleOut, SchedulePutOut
+from trimaran.cli.terminal.client import Client, Connect, path_of
+from trimaran.cli.terminal.existing import create_or_set, find, refuse_differences
 from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import (
     UsageError,
@@ -19,6 +20,15 @@ from trimaran.cli.terminal.output import (
 from trimaran.cli.terminal.runner import Result, runner
 
 Name = Annotated[str, Parameter(help="The schedule.")]
+_DESTINATION_AND_BODY = "a destination and a body are required: NAME QUEUE BODY, or NAME BODY --topic TOPIC"
+_SETTINGS = ("queue", "topic", "routing_key", "cron", "time_zone", "every_ms", "overlap", "catch_up", "message")
+_SUPERSEDED = {
+    "queue": ("topic", "routing_key"),
+    "topic": ("queue",),
+    "cron": ("every_ms",),
+    "every_ms": ("cron", "time_zone"),
+}
+"""For a setting, the stored settings that cannot stay beside it."""
 
 schedules = App(
     name="schedules",
@@ -55,12 +65,10 @@ def _print_schedules(found: list[ScheduleOut]) -> None:
         print_stderr(f"runs skipped: {printable(', '.join(skips))}")
 
 
-@schedules.command(name="set")
-@runner
-def set_(
+def _put(
     connect: Connect,
     name: Name,
-    queue: Annotated[str, Parameter(help="The queue to send to; omit it with --topic.")],
+    queue: Annotated[str | None, Parameter(help="The queue to send to; omit it with --topic.")] = None,
     body: Annotated[str | None, Parameter(help="The message.")] = None,
     /,
     *,
@@ -72,35 +80,76 @@ def set_(
     time_zone: Annotated[str | None, Parameter(help="The time zone for --cron, such as Europe/Berlin.")] = None,
     every: Annotated[Duration | None, Parameter(help="An interval, instead of --cron: 30s, 5m, 12h.")] = None,
     overlap: Annotated[
-        Literal["allow", "skip"], Parameter(help="skip: send nothing while the previous message is still queued.")
-    ] = "allow",
+        Literal["allow", "skip"] | None,
+        Parameter(help="skip: send nothing while the previous message is still queued. At first allow."),
+    ] = None,
     catch_up: Annotated[
-        Literal["none", "one", "all"], Parameter(help="Which occurrences to send after an outage or a pause.")
-    ] = "one",
+        Literal["none", "one", "all"] | None,
+        Parameter(help="Which occurrences to send after an outage or a pause. At first one."),
+    ] = None,
+    replace: Annotated[bool, Parameter(help="Reset the omitted settings and the message's attributes.")] = False,
+    only_new: bool,
 ) -> Result:
-    """Create or replace a schedule. A paused schedule stays paused.
+    """Create a schedule, or change the given settings and keep the others. A paused schedule stays paused.
 
     ```
     trimaran schedules set digest mails "what is new" --cron "0 9 * * MON-FRI" --time-zone Europe/Berlin
     trimaran schedules set beat jobs tick --every 1m --overlap skip
     trimaran schedules set news "what is new" --topic news --cron @daily
+    trimaran schedules set beat --every 5m
     ```
     """
-    target: dict[str, str | None] = {"queue": queue}
     if topic is not None:
         if body is not None:
             raise UsageError("give either a queue or --topic")
-        target = {"topic": topic}
         body = queue
-    elif body is None:
-        raise UsageError("a destination and a body are required: NAME QUEUE BODY, or NAME BODY --topic TOPIC")
-    given = target | {"routing_key": routing_key, "cron": cron, "time_zone": time_zone, "every_ms": every}
-    params: dict[str, Any] = {field: value for field, value in given.items() if value is not None}
-    params |= {"message": {"body": body}, "overlap": overlap, "catch_up": catch_up}
+        queue = None
+    if queue is not None and body is None:
+        raise UsageError(_DESTINATION_AND_BODY)
+    values = (
+        queue,
+        topic,
+        routing_key,
+        cron,
+        time_zone,
+        every,
+        overlap,
+        catch_up,
+        None if body is None else {"body": body},
+    )
+    given = {field: value for field, value in zip(_SETTINGS, values, strict=True) if value is not None}
     client = connect()
-    params["paused"] = _is_paused(client, name)
-    response = client.request("PUT", path_of("schedule", name), params, returns=SchedulePutOut)
+    path = path_of("schedule", name)
+    old = find(client, path, returns=ScheduleOut)
+    if old is not None and not replace:
+        params = _merged(dict(old), given)
+    elif body is None:
+        raise UsageError(_DESTINATION_AND_BODY)
+    else:
+        params = given
+    params["paused"] = old is not None and old["paused"]
+    if only_new and old is not None:
+        # The node spells cron expressions, time zones and bodies as it would store them.
+        new = client.request("POST", f"{path}/check", params, returns=ScheduleCheckOut)["settings"]
+        differing = [field for field in given if new.get(field) != old.get(field)]
+        refuse_differences(f"schedule {name}", differing, "trimaran schedules set")
+    response = client.request("PUT", path, params, returns=SchedulePutOut)
     return Result(response, _describe_next(response))
+
+
+_CREATE_HELP = "Create a schedule. If it exists with other values for the given settings, fail and change nothing."
+schedules.command(create_or_set(_put, only_new=True, help_=_CREATE_HELP), name="create")
+schedules.command(create_or_set(_put, only_new=False), name="set")
+
+
+def _merged(old: dict[str, Any], given: dict[str, Any]) -> dict[str, Any]:
+    """Return the settings of a schedule with the `given` ones. A new body keeps the message's other fields."""
+    superseded = {field for each in given for field in _SUPERSEDED.get(each, ())}
+    merged = {field: old[field] for field in _SETTINGS if field in old and field not in superseded} | given
+    if "message" in given:
+        kept = {field: value for field, value in old["message"].items() if not field.startswith("body")}
+        merged["message"] = kept | given["message"]
+    return merged
 
 
 @schedules.command
@@ -151,15 +200,6 @@ def delete(client: Client, name: Name, /) -> Result:
     """
     client.request("DELETE", path_of("schedule", name))
     return Result({"schedule": name, "deleted": True}, f"schedule {printable(name)} is deleted")
-
-
-def _is_paused(client: Client, name: str) -> bool:
-    try:
-        return client.request("GET", path_of("schedule", name), returns=ScheduleOut)["paused"]
-    except Refused as refused:
-        if refused.slug != "schedule-not-found":
-            raise
-        return False
 
 
 def _set_paused(client: Client, name: str, *, paused: bool) -> Result:

@@ -25,12 +25,12 @@ from trimaran.cli.terminal.output import (
     UsageError,
     json_option,
     print_line,
-    print_stderr,
     print_table,
     printable,
 )
-from trimaran.cli.terminal.prompt import SkipWait, wait_for_cancel
+from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.runner import Result, runner
+from trimaran.storage.base.wording import counted
 
 Topic = Annotated[str, Parameter(help="The topic.")]
 Subscription = Annotated[str, Parameter(help="The subscription.")]
@@ -120,10 +120,10 @@ def _row(subscription: SubscriptionOut) -> list[object]:
 
 @topics.command
 @runner
-def delete(client: Client, topic: Topic, /, *, yes: SkipWait = False) -> Result:
+def delete(client: Client, topic: Topic, /, *, yes: Yes = False) -> Result:
     """Delete a topic and its subscriptions. Messages that have already reached queues are kept.
 
-    In a terminal, the command waits five seconds before it deletes a topic with subscriptions, so that you can cancel.
+    A topic with subscriptions needs your confirmation, or --yes.
 
     ```
     trimaran topics delete orders
@@ -136,11 +136,8 @@ def delete(client: Client, topic: Topic, /, *, yes: SkipWait = False) -> Result:
         # would advise the user to create the topic.
         raise Refused(refused.status, refused.problem, path_of("topic", topic), "DELETE") from None
     if count:
-        consequence = f"This also deletes the topic's subscriptions ({count:,}), including those of other teams."
-        wait_for_cancel(consequence, yes=yes)
-    client.request("DELETE", path_of("topic", topic))
-    if count:
-        print_stderr(f"warning: its subscriptions ({count:,}) are deleted too, so their queues get no more from it")
+        confirm(f"This also deletes {counted(count, 'subscription')}, with any messages for HTTP endpoints.", yes=yes)
+    client.request("DELETE", path_of("topic", topic), yes=yes)
     return Result({"topic": topic, "deleted": True}, f"topic {printable(topic)} is deleted")
 
 
@@ -195,14 +192,14 @@ def _differs(client: Client, path: str, params: dict[str, Any]) -> bool:
 
 @topics.command
 @runner
-def unsubscribe(client: Client, topic: Topic, subscription: Subscription, /) -> Result:
-    """Delete a subscription. Messages in its queue stay.
+def unsubscribe(client: Client, topic: Topic, subscription: Subscription, /, *, yes: Yes = False) -> Result:
+    """Delete a subscription. Messages in its queue stay, unless it is the SNS subscription of an HTTP endpoint.
 
     ```
     trimaran topics unsubscribe orders audit
     ```
     """
-    client.request("DELETE", _path(topic, subscription))
+    client.request("DELETE", _path(topic, subscription), yes=yes)
     done = {"topic": topic, "subscription": subscription, "deleted": True}
     return Result(done, f"subscription {printable(subscription)} of topic {printable(topic)} is deleted")
 

@@ -13,7 +13,7 @@ from urllib.parse import quote, urlencode
 from trimaran.client.base_client import BaseClient
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.batcher import Batcher
-from trimaran.client.declarations import differences
+from trimaran.client.declarations import differences, set_command
 from trimaran.client.errors import Conflict, Full, NotFound, Unavailable
 from trimaran.client.leases import now_s
 from trimaran.client.messages import AsyncMessage, messages_of
@@ -64,6 +64,9 @@ class AsyncQueue(BaseQueue[T]):
 
         Returns:
             This queue handle.
+
+        Raises:
+            Conflict: The settings would drop stored messages. The error names the command that confirms this.
         """
         params = encode_settings(settings)
         self._settings.forget()
@@ -73,13 +76,22 @@ class AsyncQueue(BaseQueue[T]):
             if rejection.error_type != "queue-exists":
                 raise
             if params:
-                await self.client.nodes.request("PATCH", self.path, params, by_program=True)
+                await self._update(params)
         except Full:  # A consumer that declares its queue must still start, because only consumers free space.
             with suppress(NotFound):
                 if not differences((await self.info())["settings"], params):
                     return self
             raise
         return self
+
+    async def _update(self, params: dict[str, Any]) -> None:
+        try:
+            await self.client.nodes.request("PATCH", self.path, params, by_program=True)
+        except Conflict as rejection:
+            if rejection.error_type != "confirmation-required":
+                raise
+            remedy = f"Declare the stored values, or confirm the loss with `{set_command(self.name, params)}`"
+            raise Conflict(rejection.status, rejection.problem | {"remedy": remedy}) from None
 
     async def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
         """Send a message, and return its id once a majority of the replicas has it on disk.

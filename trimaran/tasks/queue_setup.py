@@ -179,9 +179,9 @@ async def _set_up_dead_letter_queue(app: Application, queue: AsyncQueue[Any]) ->
     """
     try:
         await _declare(app, queue)
-    except DeclarationNotApplied:
-        raise
     except APIError as refusal:
+        if isinstance(refusal, DeclarationNotApplied) or refusal.error_type == "confirmation-required":
+            raise
         warn_once(app, f"cannot set up the dead-letter queue {queue.name}: {refusal}")
 
 

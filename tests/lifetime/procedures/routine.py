@@ -90,7 +90,7 @@ async def share_a_topic(site: Site, name: str) -> None:
     quota = f'{platform}\n[quotas."{name}-shop-*"]\nqueues = 9'
     for text, expected in ((quota, "0 to delete"), (shop, "No changes."), (platform, "1 to delete")):
         await _prune(site, text, expected)
-    await site.run(f"trimaran topics delete {topic}")
+    await site.run(f"trimaran topics delete {topic} --yes")
     for queue in ("shop-tasks", "billing-orders"):
         await site.run(f"trimaran queues delete {name}-{queue} --yes")
 

@@ -13,7 +13,6 @@ from trimaran.cli.definitions.connection import RetryingClient
 from trimaran.cli.definitions.consistency import conflicts
 from trimaran.cli.definitions.execution import execute
 from trimaran.cli.definitions.export import exported, omissions
-from trimaran.cli.definitions.losses import messages
 from trimaran.cli.definitions.plan import NO_FLAGS, Flags, Plan
 from trimaran.cli.definitions.reader import ERRORS_SHOWN_MAX, DefinitionsFile
 from trimaran.cli.definitions.report import describe_plan
@@ -24,7 +23,7 @@ from trimaran.cli.definitions.writer import dotted, file_lines
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import Exit, UsageError, print_line, print_stderr, printable
-from trimaran.cli.terminal.prompt import Yes, confirm, is_interactive, wait_for_cancel
+from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.storage.base.wording import counted
 from trimaran.storage.roles import is_pattern
@@ -101,7 +100,7 @@ def apply(
 ) -> None:
     """Check a whole definitions file, and then change the cluster to match the file.
 
-    The command asks for confirmation before it drops messages or workflows.
+    A plan that deletes a resource, drops messages or interrupts clients needs your confirmation, or --yes.
 
     ```
     trimaran apply queues.toml
@@ -111,31 +110,22 @@ def apply(
     definitions = DefinitionsFile(file)
     with closing(RetryingClient(url)) as client:
         plan = Plan(client, definitions, flags, take_over=take_over)
-        must_confirm = flags.strict or is_interactive() or any(each.loss for each in plan.changes)
-        if not (must_confirm or yes):
-            plan.keep_resources_in_use()
         describe_plan(plan).show(json=json)
         sys.stdout.flush()
-        reasons = plan.consequences
-        if count := len(plan.unowned_deletions):
-            reasons.append(f"deletes {counted(count, 'resource')} that the file has not applied")
-        consequence = f"This {', and '.join(reasons)}."
-        if must_confirm and plan.consequences:
-            confirm(consequence, yes=yes)
-        elif reasons:
-            wait_for_cancel(consequence, yes=yes)
+        if plan.consequences:
+            confirm(f"This {', and '.join(plan.consequences)}.", yes=yes)
         _execute(client, plan)
     if plan.changes and not json:
         print_line("Applied.")
 
 
 def apply_without_loss(definitions: DefinitionsFile, url: str, key: str | None = None) -> int:
-    """Apply a file unless that would drop messages, and return the number of changes. Raises `CommandError`."""
+    """Apply a file unless that needs a confirmation, and return the number of changes. Raises `CommandError`."""
     with closing(RetryingClient(url, key)) as client:
         plan = Plan(client, definitions, NO_FLAGS)
-        if plan.messages_dropped:
+        if plan.consequences:
             remedy = "Add --fresh, or start without --apply and run trimaran apply"
-            raise UsageError(f"{definitions.name} would drop up to {messages(plan.messages_dropped)}. {remedy}")
+            raise UsageError(f"{definitions.name} {', and '.join(plan.consequences)}. {remedy}")
         _execute(client, plan)
     return len(plan.changes)
 

@@ -27,6 +27,8 @@ class RetryingClient(Client):
     The constructor makes one request without retries, so that a command fails at once if no node is reachable.
     """
 
+    may_ask = False  # the requests run in parallel, after the user has confirmed the whole plan
+
     def __init__(self, urls: str, key: str | None = None) -> None:
         """Raises `CommandError`."""
         super().__init__(urls, key=key)

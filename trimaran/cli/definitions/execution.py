@@ -15,7 +15,7 @@ from trimaran.cli.definitions.quotas import is_raised
 from trimaran.cli.definitions.resources import Resource, definition, references
 from trimaran.cli.definitions.writer import dotted
 from trimaran.cli.terminal.client import Client, Refused, path_of
-from trimaran.cli.terminal.output import CommandError, print_stderr
+from trimaran.cli.terminal.output import CommandError, print_stderr, printable
 from trimaran.storage.base.wording import counted
 
 DEAD_LETTER_DEPTH_MAX = 16
@@ -88,6 +88,10 @@ def _dead_letter_depth(plan: Plan, queue: Resource) -> int:
 
 def _make(client: Client, plan: Plan, secrets: dict[str, str], change: Change) -> None:
     resource = change.resource
+    # A node objects to the deletion of a queue or topic only if another team needs it. The plan cannot have shown that,
+    # so its confirmation does not cover it.
+    affects_others = change.action == "delete" and resource.kind in ("queue", "topic")
+    is_confirmed = change.loss is not None and not affects_others
     only_new = change.action == "create" and resource.kind == "queue"
     if (planned := change.workflows) is not None:
         found = unfinished_workflows(client, resource.name)
@@ -97,12 +101,18 @@ def _make(client: Client, plan: Plan, secrets: dict[str, str], change: Change) -
     for method, body, suffix in change.requests:
         content = None if body is None else as_body(body)
         try:
-            response = client.request(method, resource.path + suffix, content, returns=dict, only_new=only_new)
+            response = client.request(
+                method, resource.path + suffix, content, returns=dict, only_new=only_new, yes=is_confirmed
+            )
         except Refused as refused:
             if method == "DELETE" and refused.slug.endswith("-not-found"):
                 return
             if refused.slug in ("queue-exists", "settings-changed") and _is_as_planned(client, plan, resource):
                 return
+            if refused.slug == "confirmation-required":
+                remedy = f"It was kept. If this is meant, run: trimaran {resource.kind}s delete {resource.name}"
+                cause = f"{printable(refused.problem['detail'])} {remedy if affects_others else 'Run apply again'}"
+                raise CommandError(f"{dotted(resource.table)}: {cause}") from refused
             raise CommandError(f"{dotted(resource.table)}: {_OUTDATED.get(refused.slug, refused)}") from refused
         if response and "secret" in response:
             secrets[resource.name] = response["secret"]

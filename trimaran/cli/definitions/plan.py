@@ -27,7 +27,6 @@ from trimaran.cli.definitions.resources import (
     defaults_at,
     definition,
     references,
-    with_dependencies,
 )
 from trimaran.cli.definitions.scope import Scope
 from trimaran.cli.definitions.state import ClusterState
@@ -48,7 +47,7 @@ class Flags:
     prune: Annotated[bool, Parameter(help="Also delete the scope's other resources, unless others own them.")] = False
     skip_missing: Annotated[bool, Parameter(help="Skip new subscriptions that await another team's resource.")] = False
     all: Annotated[bool, Parameter(help="Also reset and prune the settings and resources of programs.")] = False
-    strict: Annotated[bool, Parameter(help="Refuse values without effect. Changes marked ! need --yes.")] = False
+    strict: Annotated[bool, Parameter(help="Refuse values without effect.")] = False
 
 
 NO_FLAGS = Flags()
@@ -68,7 +67,6 @@ class Plan:
         foreign: The resources in the scope that the file does not define, but that --prune keeps because another file
             or a client application owns or needs them.
         shared: The resources that this file defines, but that another file owns and will continue to own.
-        unconfirmed: The resources that --prune keeps because they may be in use, and the user was not asked.
         warnings: The values in the file that would have no effect, each described by an `InvalidError`.
         skipped: The subscriptions that --skip-missing leaves out, because another team has not yet created their topic
             or queue.
@@ -99,7 +97,6 @@ class Plan:
             state.disregard_programs()
         scope = Scope(state, file.scope, file.resources)
         self.scope = scope
-        self.unconfirmed: set[Resource] = set()
         self.warnings: list[InvalidError] = []
         self.not_compared: list[str] = []
         self.skipped = set(filter(self._lacks_foreign_part, file.resources) if flags.skip_missing else ())
@@ -145,32 +142,15 @@ class Plan:
         dropped = [f"drops up to {messages(self.messages_dropped)}"] if self.messages_dropped else []
         count = sum(bool(each.disruptions or (each.loss and not each.loss.messages)) for each in self.changes)
         disrupted = [f"disrupts consumers, workflows or other teams in {counted(count, 'change')}"] if count else []
-        emptied = ["deletes everything that the file owns"] if self.changes and not self.file.resources else []
-        return dropped + disrupted + emptied
+        count = sum(each.action == "delete" for each in self.changes)
+        deleted = [f"deletes {counted(count, 'resource')}"] if count else []
+        return deleted + dropped + disrupted
 
     @property
     def unowned_deletions(self) -> list[Change]:
         """The planned deletions of resources that this file does not own."""
         deletions = [each for each in self.changes if each.action == "delete" and each.resource.kind != "quota"]
         return [each for each in deletions if not self.scope.owns(each.resource)]
-
-    def keep_resources_in_use(self) -> None:
-        """Cancel the deletions of resources that may still be in use. `apply` calls this if it will not ask the user.
-
-        A queue is kept if a subscription that is not being deleted delivers to the queue.
-
-        The resources in `unowned_deletions` are all kept if deleting any one of them would disrupt a running consumer.
-        The reason is that the same consumer may also use the rest of those resources.
-        """
-        deleted = {each: fields for each, fields in self.state.definitions.items() if each not in self.final}
-        used = {
-            Resource("queue", fields["queue"]) for each, fields in self.final.items() if each.kind == "subscription"
-        }
-        if any(each.disruptions for each in self.unowned_deletions):
-            used |= {each.resource for each in self.unowned_deletions}
-        self.unconfirmed = with_dependencies(used & deleted.keys(), deleted)
-        self.final |= {each: deleted[each] for each in self.unconfirmed}
-        self.changes = [each for each in self.changes if each.resource not in self.unconfirmed]
 
     def new_owners(self) -> dict[Resource, Owner]:
         """Return the new `Owner` record of each resource whose record this apply must change.

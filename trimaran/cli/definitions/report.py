@@ -41,7 +41,6 @@ def _notes(plan: Plan) -> dict[str, Collection[str]]:
     return {
         "To delete, although this file has not applied them": _tables(unowned),
         "Made by programs. Once this file has applied them, it can prune them": _tables(adopted),
-        "Not in the file, and kept without --yes because others may use them": _tables(plan.unconfirmed),
         "Not in the file, and kept without --prune": _tables(plan.extra),
         "Not in the file, and kept for programs or other files": _tables(plan.foreign),
         "Not in the file, and kept because programs have set them": _program_settings(plan),
@@ -104,7 +103,7 @@ def _document(plan: Plan) -> dict[str, object]:
         "changes": changes,
         "messages_dropped": plan.messages_dropped,
         "needs_confirmation": bool(plan.consequences),
-        "not_in_file": sorted(_tables(plan.extra | plan.unconfirmed)),
+        "not_in_file": sorted(_tables(plan.extra)),
         "owned_by_others": sorted(_tables(plan.foreign)),
         "not_compared": sorted(plan.not_compared),
     }

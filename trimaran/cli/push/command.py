@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from cyclopts import App, Parameter
 
-from trimaran.api.responses import PushTargetOut, PushTrialOut
+from trimaran.api.responses import PushCheckOut, PushTargetOut, PushTrialOut
 from trimaran.cli.push.credentials import read_headers, read_secret
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
+from trimaran.cli.terminal.existing import create_or_set, find, refuse_differences
 from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath
 from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import (
@@ -20,6 +21,7 @@ from trimaran.cli.terminal.output import (
     print_table,
     printable,
 )
+from trimaran.cli.terminal.prompt import Yes
 from trimaran.cli.terminal.runner import Result, runner
 
 Queue = Annotated[str, Parameter(help="The queue.")]
@@ -72,9 +74,7 @@ def list_(client: Client) -> Result:
     return Result({"push_targets": found}, lambda: print_table(columns, rows, empty=empty))
 
 
-@push.command(name="set")
-@runner
-def set_target(
+def _put(
     connect: Connect,
     queue: Queue,
     endpoint: Annotated[str | None, Parameter(help="The URL to post to; omit it to keep the current one.")] = None,
@@ -97,6 +97,7 @@ def set_target(
     ] = None,
     no_headers: Annotated[bool, Parameter(help="Remove all headers.")] = False,
     secret_file: SecretFile = None,
+    only_new: bool,
 ) -> Result:
     """Create a queue's push target, or change the given settings. A generated signing secret is printed once.
 
@@ -120,8 +121,27 @@ def set_target(
         raise UsageError(
             f"give a setting or the endpoint: trimaran push set {printable(queue)} URL. --url names a node"
         )
-    target = _change(connect(), "PUT", queue, "push", params)
+    client = connect()
+    target = find(client, path_of("queue", queue, "push"), returns=PushTargetOut) if only_new else None
+    if target is None:
+        target = _change(client, "PUT", queue, "push", params)
+    else:
+        refuse_differences(f"the push target of {queue}", _differing(client, target, params), "trimaran push set")
     return _changed(target, f"queue {queue} is pushed to {target['url']}")
+
+
+_CREATE_HELP = "Create a queue's push target. If it exists with other values for the given settings, change nothing."
+push.command(create_or_set(_put, only_new=True, help_=_CREATE_HELP), name="create")
+push.command(create_or_set(_put, only_new=False), name="set")
+
+
+def _differing(client: Client, target: PushTargetOut, params: dict[str, Any]) -> list[str]:
+    """Return the given settings that differ from a target's. Only the node can compare its credentials."""
+    checked = client.request("POST", path_of("queue", target["queue"], "push", "check"), params, returns=PushCheckOut)
+    differing = [name for name in params.keys() - {"url", "secret", "headers"} if params[name] != target.get(name)]
+    if "headers" in params:
+        differing += [f"headers.{name}" for name in target["header_names"] if name not in params["headers"]]
+    return sorted(differing + checked["differences"])
 
 
 @push.command
@@ -210,14 +230,14 @@ def resume(client: Client, queue: Queue, /) -> Result:
 
 @push.command
 @runner
-def delete(client: Client, queue: Queue, /) -> Result:
+def delete(client: Client, queue: Queue, /, *, yes: Yes = False) -> Result:
     """Delete a push target with its secret. The queue and its messages stay.
 
     ```
     trimaran push delete mails
     ```
     """
-    client.request("DELETE", path_of("queue", queue, "push"))
+    client.request("DELETE", path_of("queue", queue, "push"), yes=yes)
     return Result({"queue": queue, "deleted": True}, f"the push target of {printable(queue)} is deleted")
 
 

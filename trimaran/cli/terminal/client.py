@@ -9,7 +9,7 @@ from typing import Any, Protocol, TypeVar, cast, overload
 from urllib.parse import quote, unquote
 
 from trimaran.cli.terminal.ca import ca_file, tls_context
-from trimaran.cli.terminal.output import CommandError, Exit, UsageError, printable
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_stderr, printable
 from trimaran.cli.terminal.prompt import confirm
 from trimaran.cli.terminal.saved_key import credentials, missing_key_remedy
 from trimaran.cli.terminal.similar_names import locate, queue_outside_path, similar_name
@@ -118,6 +118,9 @@ def explain(status: int, problem: dict[str, Any]) -> str:
 class Client:
     """A client for one or more nodes. It tries the node that responded last first."""
 
+    may_ask = True
+    """Whether a demand for confirmation becomes a question. If not, it is raised as `Refused` unless `yes` is set."""
+
     def __init__(self, urls: str, *, retry_timeout_s: float = 0, key: str | None = None) -> None:
         """Create a client for the comma-separated `urls`. Raises `UsageError`.
 
@@ -174,10 +177,12 @@ class Client:
         try:
             return self._send(method, path, content, only_new=only_new)
         except Refused as refused:
-            if refused.slug != "confirmation-required":
+            if refused.slug != "confirmation-required" or not (yes or self.may_ask):
                 raise
             consequence = printable(refused.problem["detail"])
         confirm(consequence, yes=yes)
+        if yes:
+            print_stderr(consequence)
         return self._send(method, f"{path}{'&' if '?' in path else '?'}confirm=true", content, only_new=only_new)
 
     def _send(self, method: str, path: str, content: Any, *, only_new: bool) -> object:

@@ -1,0 +1,86 @@
+"""A deletion that takes messages or another team's resources with it is refused until it is confirmed."""
+
+import pytest
+
+from tests.api.keys import basic, make_key
+from tests.api.push_endpoint import SNS_QUEUE, SUBSCRIPTION, TOPIC, subscribe
+
+BILLING = "B" * 20
+ADMIN = "A" * 20
+
+
+async def delete(operator, path, key=None):
+    """Return the status and, for a demand for confirmation, what would be lost."""
+    headers = {"Authorization": basic(key, "secret")} if key else {}
+    async with operator.node.http.delete(f"/v1/{path}", headers=headers) as response:
+        if response.status != 409:
+            return response.status, ""
+        problem = await response.json(content_type=None)
+        assert problem["type"] == "urn:trimaran:confirmation-required"
+        return 409, problem["detail"]
+
+
+def become_billing(operator, monkeypatch):
+    make_key(operator.node, ADMIN, "secret", "admin")
+    make_key(operator.node, BILLING, "secret", "manager", "billing-*")
+    monkeypatch.setenv("TRIMARAN_KEY", f"{BILLING}:secret")
+
+
+@pytest.mark.parametrize("path", [f"topics/{TOPIC}", f"topics/{TOPIC}/subscriptions/{SUBSCRIPTION}"], ids=len)
+@pytest.mark.parametrize("is_purged", [False, True])
+async def test_messages_for_an_http_endpoint_are_dropped_only_on_confirmation(operator, path, is_purged):
+    await subscribe(operator.node, operator.endpoint)
+    if is_purged:
+        await operator.http("POST", f"queues/{SNS_QUEUE}/purge")
+    else:
+        assert await delete(operator, path) == (409, "This drops 1 undelivered message for HTTP endpoints.")
+        assert (await operator.http("GET", f"queues/{SNS_QUEUE}"))["dead"] == 1
+    assert await delete(operator, path if is_purged else f"{path}?confirm=true") == (204, "")
+
+
+@pytest.mark.parametrize(("typed", "code"), [("n", 1), ("y", 0)])
+async def test_command_turns_a_demand_for_confirmation_into_a_question(operator, monkeypatch, typed, code):
+    await subscribe(operator.node, operator.endpoint)
+    command = ("topics", "unsubscribe", TOPIC, SUBSCRIPTION)
+    assert "1 undelivered message" in await operator.run(*command, code=2)
+    operator.answer_in_terminal(monkeypatch, typed)
+    assert "1 undelivered message" in await operator.run(*command, code=code)
+    assert (await operator.http("GET", f"topics/{TOPIC}"))["subscriptions"] == code
+
+
+async def test_dead_letter_queue_of_another_team_is_deleted_only_on_confirmation(operator, monkeypatch):
+    for source, dead in (("shop-orders", "billing-dead"), ("billing-orders", "billing-failed")):
+        await operator.http("PUT", f"queues/{dead}", {})
+        await operator.http("PUT", f"queues/{source}", {"dead_letter_queue": dead})
+    become_billing(operator, monkeypatch)
+    assert await delete(operator, "queues/billing-failed", BILLING) == (204, "")
+    status, detail = await delete(operator, "queues/billing-dead", BILLING)
+    assert (status, "1 queue of other teams" in detail, "shop" in detail) == (409, True, False)
+    refusal = await operator.apply("[queues.billing-orders]", "--prune", "--yes", code=1)
+    assert "trimaran queues delete billing-dead" in refusal
+    assert detail in await operator.run("queues", "delete", "billing-dead", "--yes")
+
+
+@pytest.mark.parametrize(("queue", "status"), [("billing-orders", 204), ("shop-orders", 409)])
+async def test_topic_takes_a_subscription_outside_the_key_only_on_confirmation(operator, monkeypatch, queue, status):
+    await operator.apply(f"[queues.{queue}]\n[topics.billing-events.subscriptions.s]\nqueue = '{queue}'")
+    become_billing(operator, monkeypatch)
+    assert (await delete(operator, "topics/billing-events", BILLING))[0] == status
+
+
+async def test_topic_takes_a_subscription_of_another_file_only_on_confirmation(operator):
+    await operator.apply("scope = 'shop-*'\n[queues.shop-a]\n[topics.shop-t.subscriptions.own]\nqueue = 'shop-a'")
+    await operator.apply("scope = 'bill-*'\n[queues.bill-a]\n[topics.shop-t.subscriptions.bill]\nqueue = 'bill-a'")
+    assert await delete(operator, "topics/shop-t") == (409, "This deletes 1 subscription of other teams.")
+    assert (await delete(operator, "topics/shop-t?confirm=yes"))[0] == 400
+    assert await delete(operator, "topics/shop-t/subscriptions/bill") == (204, "")
+    assert await delete(operator, "topics/shop-t") == (204, "")
+
+
+@pytest.mark.parametrize(("settings", "code"), [({}, 0), ({"delete_unused_after_ms": 3_600_000}, 2)])
+async def test_push_target_that_keeps_a_queue_alive_is_deleted_only_on_confirmation(operator, settings, code):
+    await operator.http("PUT", "queues/a", settings)
+    await operator.http("PUT", "queues/a/push", {"url": operator.endpoint.url})
+    await operator.send("a", 3)
+    await operator.run("push", "delete", "a", code=code)
+    await operator.run("push", "delete", "a", "--yes", code=0 if code else 1)
