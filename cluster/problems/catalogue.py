@@ -12,9 +12,12 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
+from trimaran.common.advice import with_name_as_argument
+
 Severity = Literal["critical", "warning", "note"]
 SUBJECTS = {"node", "shard", "queue", "schedule", "message_id"}
 """The facts that every problem may have, even if its advice does not use them."""
+_COMMAND = re.compile(r"`([^`]*)`")
 _PLACEHOLDER = re.compile(r"\{([\w-]+)(?:=([^}]*))?\}")
 
 
@@ -79,8 +82,10 @@ def advise(code: str, /, **facts: object) -> Advice:
         raise KeyError(f"the problem {code} does not have these facts: {', '.join(sorted(unknown))}")
     advice = template(code, facts)
     given = {name for name, value in facts.items() if value}
-    remedy = fill(advice.remedy.replace("`", ""), given, lambda name: str(facts[name]))
-    command = fill(advice.command, given, lambda name: shlex.quote(str(facts[name])))
+    subject = str(facts.get("queue") or facts.get("schedule") or "")
+    remedy = fill(advice.remedy, given, lambda name: str(facts[name]))
+    remedy = _COMMAND.sub(lambda each: with_name_as_argument(each[1], subject), remedy)
+    command = with_name_as_argument(fill(advice.command, given, lambda name: shlex.quote(str(facts[name]))), subject)
     return advice._replace(remedy=remedy, command=command)
 
 

@@ -12,6 +12,7 @@ from tests.api.validated_requests import ask
 from tests.cli.test_message import node, trimaran
 from trimaran import __version__
 from trimaran.cli.main import _app, command_first, installed_app, run
+from trimaran.cluster.problems.catalogue import advise
 
 __all__ = ["node", "trimaran"]
 
@@ -200,3 +201,15 @@ async def test_missing_name_without_a_similar_one_keeps_its_advice(trimaran):
 
 async def test_empty_list_of_registered_consumers_mentions_the_live_ones(trimaran):
     assert "trimaran consumers live" in (await trimaran("consumers"))[1]
+
+
+async def test_advice_works_for_a_name_that_looks_like_an_option(node, trimaran):
+    create = (await trimaran("queues", "show", "--", "--help"))[2].splitlines()[-1].partition(": ")[2].rstrip(".")
+    resume = advise("queue-waits", queue="--help", is_paused=True).command
+    wake = advise("group-blocked", queue="--help", message_id=1, is_waiting=True).command
+    assert (await trimaran(*create.split()[1:]))[1] == "queue --help is ready\n"
+    await ask(node, "POST", "/v1/queues/--help/messages", {"body": "x", "delay_ms": 60_000})
+    await ask(node, "POST", "/v1/queues/--help/pause", {})
+    for command in (resume, wake):
+        assert (await trimaran(*command.split()[1:]))[0] == 0
+    assert (await trimaran("receive", "--body", "--", "--help"))[1] == "x"

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from trimaran.client.options import NESTED_DEFAULTS
+from trimaran.common.advice import with_name_as_argument
 
 
 def differences(stored: Mapping[str, Any], declared: Mapping[str, Any]) -> dict[str, Any]:
@@ -29,13 +30,13 @@ def differences(stored: Mapping[str, Any], declared: Mapping[str, Any]) -> dict[
 
 def set_command(queue: str, settings: Mapping[str, Any]) -> str:
     """Return the shell command that gives an existing queue these settings."""
-    return shlex.join(["trimaran", "queues", "set", queue, *_assignments(settings)])
+    return with_name_as_argument(shlex.join(["trimaran", "queues", "set", queue, *_assignments(settings)]), queue)
 
 
 def create_command(queue: str, settings: Mapping[str, Any]) -> str:
     """Return the shell command that creates a queue with these settings."""
     flags = [word for assignment in _assignments(settings) for word in ("--set", assignment)]
-    return shlex.join(["trimaran", "queues", "create", queue, *flags])
+    return with_name_as_argument(shlex.join(["trimaran", "queues", "create", queue, *flags]), queue)
 
 
 def _matches(name: str, stored: object, declared: object) -> bool:

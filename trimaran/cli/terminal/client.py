@@ -16,6 +16,7 @@ from trimaran.cli.terminal.similar_names import locate, queue_outside_path, simi
 from trimaran.client import errors
 from trimaran.client.background import in_background
 from trimaran.client.credentials import KEY_VARIABLE, TOKEN_FILE_VARIABLE
+from trimaran.common.advice import with_name_as_argument
 
 RESPONSE_TIMEOUT_S = 30.0
 """Response timeout, in addition to a request's own wait. It is longer than a node holds any request."""
@@ -76,7 +77,7 @@ class Refused(CommandError):
         """A function that sends a GET request to the cluster. `describe` uses it to look for a similar name."""
         if slug in REMEDIES:
             name = printable(queue or unquote("".join(path.partition("?")[0].split("/")[3:4])))
-            problem = problem | {"remedy": REMEDIES[slug].format(name=name)}
+            problem = problem | {"remedy": with_name_as_argument(REMEDIES[slug].format(name=name), name)}
             if method == "DELETE" and slug in LISTED_BY:
                 problem["remedy"] = f"Check the name: trimaran {LISTED_BY[slug]} list"
             if slug.endswith("-not-found"):
