@@ -1,5 +1,7 @@
 """A deletion that takes messages or another team's resources with it is refused until it is confirmed."""
 
+import asyncio
+
 import pytest
 
 from tests.api.keys import basic, make_key
@@ -84,3 +86,20 @@ async def test_push_target_that_keeps_a_queue_alive_is_deleted_only_on_confirmat
     await operator.send("a", 3)
     await operator.run("push", "delete", "a", code=code)
     await operator.run("push", "delete", "a", "--yes", code=0 if code else 1)
+
+
+@pytest.mark.parametrize("verb", ["purge", "delete"])
+async def test_answer_covers_only_the_messages_that_the_question_counted(operator, monkeypatch, verb):
+    await operator.http("PUT", "queues/a", {})
+    await operator.send("a", 2)
+    loop = asyncio.get_running_loop()
+
+    def answer_after_a_send():
+        asyncio.run_coroutine_threadsafe(operator.send("a", 1), loop).result()
+        return "y"
+
+    operator.answer_in_terminal(monkeypatch, "y")
+    with monkeypatch.context() as slow_user:
+        slow_user.setattr("sys.stdin.readline", answer_after_a_send)
+        assert "2 messages will be lost" in await operator.run("queues", verb, "a", code=1)
+    assert "3 messages will be lost" in await operator.run("queues", verb, "a")

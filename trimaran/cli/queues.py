@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import json
+import sys
 from contextlib import suppress
 from difflib import get_close_matches
 from typing import Annotated, Any, cast
 
 from cyclopts import App, Parameter
 
+from trimaran.api.input.losses import stored_count
 from trimaran.api.input.queue_settings import JSON_EXAMPLES, field_name, parse_queue_setting
 from trimaran.api.responses import LossOut, PurgedOut, QueueOut, QueuePutOut, RetriedNowOut
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
-from trimaran.cli.terminal.existing import refuse_differences
+from trimaran.cli.terminal.existing import find, refuse_differences
 from trimaran.cli.terminal.options import Duration, one_value_each
 from trimaran.cli.terminal.output import (
     UsageError,
@@ -24,6 +26,7 @@ from trimaran.cli.terminal.output import (
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.client.declarations import differences, set_command
+from trimaran.storage.base.wording import counted
 from trimaran.storage.settings import QueueSettings
 
 Queue = Annotated[str, Parameter(help="The queue.")]
@@ -194,8 +197,8 @@ def purge(connect: Connect, queue: Queue, /, *, yes: Confirmed = False) -> Resul
     trimaran queues purge orders --yes
     ```
     """
-    confirm(f"Every message of {printable(queue)} will be lost.", yes=yes)
-    response = connect().request("POST", path_of("queue", queue, "purge"), {}, returns=PurgedOut)
+    bound = _confirm_loss(connect, queue, f"This empties the queue {printable(queue)}", yes=yes)
+    response = connect().request("POST", path_of("queue", queue, "purge") + bound, {}, returns=PurgedOut)
     return Result(response, f"queue {printable(queue)} is empty")
 
 
@@ -208,8 +211,8 @@ def delete(connect: Connect, queue: Queue, /, *, yes: Confirmed = False) -> Resu
     trimaran queues delete orders --yes
     ```
     """
-    confirm(f"The queue {printable(queue)} and every message in it will be lost.", yes=yes)
-    connect().request("DELETE", path_of("queue", queue), yes=yes)
+    bound = _confirm_loss(connect, queue, f"This deletes the queue {printable(queue)}", yes=yes)
+    connect().request("DELETE", path_of("queue", queue) + bound, yes=yes)
     return Result({"queue": queue, "deleted": True}, f"queue {printable(queue)} is deleted")
 
 
@@ -240,6 +243,14 @@ def _json_hint(name: str, value: str) -> str:
         if not dot and isinstance(json.loads(value), type(json.loads(example)) | None):
             return ""
     return f"{setting} takes its whole value as JSON, for example: '{setting}={example}'"
+
+
+def _confirm_loss(connect: Connect, queue: str, action: str, *, yes: bool) -> str:
+    """Ask before all of a queue's messages are deleted. Return a query that protects later arrivals."""
+    found = find(connect(), path_of("queue", queue), returns=QueueOut) if not yes and sys.stdin.isatty() else None
+    lost = "every message in it" if found is None else counted(stored_count(found), "message")
+    confirm(f"{action}: {lost} will be lost.", yes=yes)
+    return "" if found is None else f"?last_id={found['last_id']}"
 
 
 def _change(client: Client, queue: str, settings: dict[str, Any], *, yes: bool) -> QueuePutOut:

@@ -14,6 +14,7 @@ from trimaran.testing import InMemoryCluster
 COMMANDS = """
 queues create: shell --set attempts_max=1
 queues create: shell --set attempts_max=1 --set lease_ms=600000
+queues create: shell
 queues create: inbox
 queues set: inbox lease_ms=60000
 send: shell first --key k --priority 2 --attribute size=large
