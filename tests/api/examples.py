@@ -1,6 +1,7 @@
 """Runs the routes' examples. Each one starts from the same small cluster, which `SETUP` builds."""
 
 import json
+from contextlib import asynccontextmanager
 from copy import deepcopy
 
 from tests.api.fake_client import FakeClient
@@ -69,26 +70,37 @@ SETUP = (
 )
 
 
-async def run_examples():
-    """Yield each route and example that can be run, with the status and the body of the real response."""
-
-    async def call(node, method, path, body, key=""):
-        headers = {"Idempotency_Key": key} if key else {}
-        return await ask(node, method, path, endpoint.from_example(body), **headers)
-
+@asynccontextmanager
+async def example_cluster():
+    """Yield a function that starts a gateway on a new copy of the example cluster, and the cluster's push endpoint."""
     async with pushing() as (original, endpoint):
         receipt = ""
         for line, body, *key in SETUP:
             sent = body and json.loads(json.dumps(body).replace("LAST", receipt))
-            answer = await call(original, *line.split(), sent, *key)
+            answer = await _call(original, endpoint, *line.split(), sent, *key)
             assert answer.status < 300, (line, answer.document)
             if line.endswith("/receive"):
                 receipt = answer["messages"][0]["receipt"]
+
+        def copy():
+            client = FakeClient()
+            client.store = deepcopy(original.client.store)
+            return keyed_gateway(client=client, push_allow="loopback")
+
+        yield copy, endpoint
+
+
+async def _call(node, endpoint, method, path, body, key=""):
+    headers = {"Idempotency_Key": key} if key else {}
+    return await ask(node, method, path, endpoint.from_example(body), **headers)
+
+
+async def run_examples():
+    """Yield each route and example that can be run, with the status and the body of the real response."""
+    async with example_cluster() as (copy, endpoint):
         for route in ROUTES:
             for example in filter(lambda each: each.is_run, route.examples):
-                client = FakeClient()
-                client.store = deepcopy(original.client.store)
-                async with keyed_gateway(client=client, push_allow="loopback") as node:
-                    answer = await call(node, route.method, example.path, example.body, example.key)
+                async with copy() as node:
+                    answer = await _call(node, endpoint, route.method, example.path, example.body, example.key)
                 is_json = not isinstance(answer.document, bytes)
                 yield route, example, answer.status, endpoint.as_example(answer.document) if is_json else None

@@ -22,7 +22,7 @@ async def test_workflows_are_listed_shown_and_cancelled(
         return code, " ".join("".join(capsys.readouterr()).split())
 
     async def listed(*flags: str) -> str:
-        found = json.loads((await trimaran("list", "images", "--json", *flags))[1])
+        found = json.loads((await trimaran("list", "images", "--json", *flags))[1].partition(" There")[0])
         return "".join(each["workflow"] for each in found["workflows"])
 
     async with gateway() as node:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Annotated
 from urllib.parse import urlencode
 
@@ -9,12 +10,13 @@ from cyclopts import Parameter
 
 from trimaran.api.responses import FoundMessageOut, SearchOut
 from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.listing import Max, print_json_listing, print_tables, up_to
 from trimaran.cli.terminal.messages import describe_call
-from trimaran.cli.terminal.output import TSV, Exit, print_line, print_table, printable
+from trimaran.cli.terminal.output import TSV, Exit, UsageError, print_line, print_table, printable
 from trimaran.cli.terminal.runner import Result, runner
 
-MATCHES_MAX = 100
-"""A content search stops after this many matches, since a common word could match the whole queue."""
+_RESULTS_MAX = 100
+"""A search in all queues returns at most this many results of each kind."""
 _CONTENT_COLUMNS = ["message_id", "state", "excerpt"]
 
 
@@ -28,7 +30,9 @@ def find(
     *,
     queue: Annotated[str | None, Parameter(help="Search bodies, keys and attributes in this queue instead.")] = None,
     after: Annotated[int, Parameter(help="With --queue: only messages with higher ids.")] = 0,
-) -> Result:
+    max_: Max = None,
+    json: bool,
+) -> Result | Exit:
     """Search all queues for a message, a queue, a producer or a consumer.
 
     ```
@@ -40,11 +44,15 @@ def find(
     Exit code 1: nothing was found.
     """
     if queue is not None:
-        return _find_content(client, queue, text, after)
+        return _find_content(client, queue, text, after, max_, json=json)
+    if after or max_ is not None:
+        raise UsageError("--after and --max need --queue")
     found = client.request("GET", f"/v1/search?{urlencode({'text': text})}", returns=SearchOut)
     if not any(found.values()):
         return Result(found, f"no match for {printable(text)}", code=Exit.FAILED)
-    return Result(found, lambda: _print_matches(found))
+    full = [kind for kind in ("messages", "queues", "producers", "consumers") if len(found[kind]) >= _RESULTS_MAX]
+    warnings = [f"There may be more {kind}: search for a longer text, or list them." for kind in full]
+    return Result(found, lambda: _print_matches(found), warnings)
 
 
 def _print_matches(found: SearchOut) -> None:
@@ -67,22 +75,29 @@ def _print_messages(messages: list[FoundMessageOut], columns: list[str]) -> None
     print_table(columns, ([row[column] for column in columns] for row in rows), numbers=("message_id",))
 
 
-def _find_content(client: Client, queue: str, text: str, after: int) -> Result:
-    messages: list[FoundMessageOut] = []
+def _find_content(client: Client, queue: str, text: str, after: int, count: int | None, *, json: bool) -> Exit:
+    others: dict[str, object] = {"queues": [], "producers": [], "consumers": []}
+
+    def advice(last: FoundMessageOut) -> str:
+        others["after"] = last["message_id"]
+        return f"raise --max, or continue with --after {last['message_id']}"
+
+    messages = up_to(_search_queue(client, queue, text, after), count, advice)
+    if json:
+        found = print_json_listing("messages", messages, others)
+    else:
+        shown = (each | {"excerpt": printable(each["excerpt"])} for each in messages)
+        found = print_tables(shown, lambda rows: _print_messages(rows, _CONTENT_COLUMNS))
+        if not found:
+            print_line(f"no message in {queue} contains {printable(text)}")
+    return Exit.DONE if found else Exit.FAILED
+
+
+def _search_queue(client: Client, queue: str, text: str, after: int) -> Iterator[FoundMessageOut]:
     while True:
         params = {"text": text, "queue": queue, "after": after}
         found = client.request("GET", f"/v1/search?{urlencode(params)}", returns=SearchOut)
-        messages += found["messages"]
-        if "after" not in found or len(messages) >= MATCHES_MAX:
-            break
+        yield from found["messages"]
+        if "after" not in found:
+            return
         after = found["after"]
-    document = found | {"messages": messages}
-    if not messages:
-        return Result(document, f"no message in {queue} contains {printable(text)}", code=Exit.FAILED)
-
-    def print_text() -> None:
-        _print_messages([each | {"excerpt": printable(each["excerpt"])} for each in messages], _CONTENT_COLUMNS)
-        if "after" in found:
-            print_line(f"there may be more: --after {found['after']}")
-
-    return Result(document, print_text)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
 from typing import Annotated, Any
 from urllib.parse import urlencode
 
@@ -21,12 +20,12 @@ from trimaran.api.responses import (
 )
 from trimaran.cli.message_filters import AsOf, DryRun, State, Task, change_matching, read_filters
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
+from trimaran.cli.terminal.listing import Max, up_to
 from trimaran.cli.terminal.messages import describe_call, read_attributes, show_message
 from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import Exit, UsageError, print_json, print_line, printable
 from trimaran.cli.terminal.prompt import Yes
 from trimaran.cli.terminal.runner import Result, runner
-from trimaran.cli.terminal.streams import has_reader
 from trimaran.storage.base.wording import counted
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 
@@ -59,10 +58,7 @@ def list_(
     state: State = None,
     task: Task = None,
     after: Annotated[int, Parameter(validator=validators.Number(gte=0), help="Only ids above this one.")] = 0,
-    max_: Annotated[
-        int,
-        Parameter(name=["--max", "-n"], validator=validators.Number(gte=1), help="Maximum number of messages."),
-    ] = 20,
+    max_: Max = None,
     json: bool,
 ) -> Exit:
     """List messages, ordered by id. With --state, leased and delayed messages are ordered by their due time.
@@ -81,26 +77,26 @@ def list_(
     client = connect()
     if task is not None:
         filters["dead_only"] = "false"  # not the default of a 0.6 node
-    listed = _list_matching(client, queue, filters) if filters else _list_by_id(client, queue, key, after, max_)
+    page_size = BATCH_MESSAGES_MAX if max_ is None else min(max_ + 1, BATCH_MESSAGES_MAX)
+    listed = _list_matching(client, queue, filters) if filters else _list_by_id(client, queue, key, after, page_size)
+
+    def advice(last: ListedOut) -> str:
+        return "raise --max" if filters else f"raise --max, or continue with --after {last['message_id']}"
+
     found = 0
-    for each in islice(listed, max_):
+    for each in up_to(listed, max_, advice):
         if json:
             print_json(each)
         else:
             _show(each, with_body="task" not in each)
         found += 1
-        if not has_reader():
-            break
     if not found and not json:
         print_line(f"queue {printable(queue)} has no such message")
-    elif found >= max_ and not json:
-        more = "raise" if filters else f"trimaran message list {printable(queue)} --after {each['message_id']}, or"
-        print_line(f"There may be more: {more} --max")
     return Exit.DONE
 
 
-def _list_by_id(client: Client, queue: str, key: str | None, after: int, count: int) -> Iterator[ListedOut]:
-    params = {"limit": min(count, BATCH_MESSAGES_MAX), **({} if key is None else {"key": key})}
+def _list_by_id(client: Client, queue: str, key: str | None, after: int, page_size: int) -> Iterator[ListedOut]:
+    params = {"limit": page_size, **({} if key is None else {"key": key})}
     path = f"{path_of('queue', queue, 'messages')}?{urlencode(params)}"
     while page := client.request("GET", f"{path}&after={after}", returns=PageOut)["messages"]:
         yield from page

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Iterator
 from typing import Annotated, Literal
 from urllib.parse import quote
 
@@ -9,7 +11,9 @@ from cyclopts import App, Parameter
 
 from trimaran.api.responses import FailedStepOut, WorkflowOut, WorkflowsOut, WorkflowStepsOut, WorkflowSummaryOut
 from trimaran.cli.terminal.client import Client, Connect, path_of
+from trimaran.cli.terminal.listing import print_json_listing, print_tables
 from trimaran.cli.terminal.output import (
+    Exit,
     UsageError,
     print_fields,
     print_stderr,
@@ -17,6 +21,7 @@ from trimaran.cli.terminal.output import (
 )
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.runner import Result, runner
+from trimaran.cli.terminal.streams import has_reader
 
 PAGE = 100
 """The number of workflows that one request fetches."""
@@ -44,35 +49,52 @@ def list_(
     /,
     *,
     status: Annotated[Status, Parameter(help="List only the workflows with this status.")] = "any",
-    limit: Annotated[int, Parameter(help="Maximum number of workflows.")] = 100,
-) -> Result:
+    limit: Annotated[int | None, Parameter(alias=["--max", "-n"], help="List at most this many. Default: all.")] = None,
+    json: bool,
+) -> Exit:
     """List a queue's workflows, newest first.
 
     ```
     trimaran workflows list images --status failed
     ```
     """
-    if limit < 1:
+    if limit is not None and limit < 1:
         raise UsageError("--limit must be at least 1")
     client = connect()
     path = f"{path_of('queue', queue, 'workflows')}?status={status}"
-    found = list[WorkflowSummaryOut]()
-    start = ""
-    while True:
-        page = client.request("GET", f"{path}&limit={min(PAGE, limit - len(found))}{start}", returns=WorkflowsOut)
-        found += page["workflows"]
-        if "next" not in page or len(found) >= limit:
-            break
-        start = f"&start={page['next']}"
-
-    def print_text() -> None:
+    others = dict[str, int]()
+    found = _read_workflows(client, path, limit, others)
+    columns = ("workflow", "name", "status", "succeeded", "created")
+    if json:
+        print_json_listing("workflows", found, others)
+    elif not print_tables(found, lambda rows: print_table(columns, map(_workflow_row, rows))):
         which = "workflows" if status == "any" else f"{status} workflows"
-        empty = f"No {which} belong to {queue}."
-        print_table(("workflow", "name", "status", "succeeded", "created"), map(_workflow_row, found), empty=empty)
-        if "next" in page:
-            print_stderr("There are more: raise --limit.")
+        print_table(columns, [], empty=f"No {which} belong to {queue}.")
+    if "next" in others:
+        print_stderr("There may be more: raise --limit.")
+    if "omitted" in others:
+        print_stderr(f"Workflows that are not listed, because your key may not see them: {others['omitted']:,}.")
+    return Exit.DONE
 
-    return Result({**page, "workflows": found}, print_text)
+
+def _read_workflows(
+    client: Client, path: str, limit: int | None, others: dict[str, int]
+) -> Iterator[WorkflowSummaryOut]:
+    """Yield up to `limit` workflows, and store the listing's `omitted` and `next` in `others`."""
+    left = sys.maxsize if limit is None else limit
+    start = ""
+    while has_reader():
+        page = client.request("GET", f"{path}&limit={min(PAGE, left)}{start}", returns=WorkflowsOut)
+        yield from page["workflows"]
+        left -= len(page["workflows"])
+        if page.get("omitted"):
+            others["omitted"] = others.get("omitted", 0) + page["omitted"]
+        if "next" not in page:
+            return
+        if left <= 0:
+            others["next"] = page["next"]
+            return
+        start = f"&start={page['next']}"
 
 
 def _workflow_row(found: WorkflowSummaryOut) -> tuple[object, ...]:

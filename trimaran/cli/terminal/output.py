@@ -86,7 +86,7 @@ def print_stderr(text: str, *, shows_secret: bool = False) -> None:
     sys.stderr.flush()
 
 
-def print_json(value: Any) -> None:
+def print_json(value: Any, *, end: str = "\n") -> None:
     """Print a JSON document on one line, with non-ASCII characters unescaped if the output encoding allows it.
 
     Control and text-direction characters are always escaped, which does not change the JSON value.
@@ -95,9 +95,9 @@ def print_json(value: Any) -> None:
     if not line.isprintable():
         line = "".join(mark if mark.isprintable() else json.dumps(mark)[1:-1] for mark in line)
     try:
-        print_line(line)
+        sys.stdout.write(line + end)
     except UnicodeEncodeError:
-        print_line(json.dumps(value))
+        sys.stdout.write(json.dumps(value) + end)
 
 
 def print_table(
