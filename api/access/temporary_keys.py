@@ -29,6 +29,8 @@ _EXPIRY_BYTES = 5
 _DIGEST_BYTES = 8
 _HEAD_BYTES = _EXPIRY_BYTES + _DIGEST_BYTES
 NAME_BYTES_MAX = (ID_CHARACTERS_MAX - ID_CHARACTERS) * 5 // 8 - _HEAD_BYTES
+WHOLE_NAME_BYTES = NAME_BYTES_MAX - 5
+"""The longest name that is never shortened, even if the id also holds the digest of a trust."""
 _SERVICE_ACCOUNT = "system:serviceaccount:"
 """Begins the subject of every Kubernetes workload. It is encoded as one byte, to leave space for the rest."""
 _SERVICE_ACCOUNT_BYTE = "\x01"

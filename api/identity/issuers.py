@@ -15,7 +15,7 @@ import structlog
 from aiohttp import web
 
 from trimaran.api.access.rights import Holder
-from trimaran.api.access.temporary_keys import holder_of
+from trimaran.api.access.temporary_keys import WHOLE_NAME_BYTES, holder_of
 from trimaran.api.identity.errors import (
     IdentityError,
     InvalidClaimError,
@@ -63,12 +63,20 @@ class Identity(NamedTuple):
 
     @property
     def holder(self) -> Holder:
-        """The person or workload. Its name is the claim `name_claim`, or else a verified email, or `sub`."""
+        """The person or workload. Its name is the claim `name_claim`, a verified email, a user name, or `sub`."""
+        subject = self.claims["sub"]
         chosen = self.issuer.settings.name_claim
         name = next(_values_at(self.claims, chosen), None) if chosen else self.claim("email")
-        return holder_of(
-            self.issuer.name, self.claims["sub"], name if name and type(name) is str else self.claims["sub"]
-        )
+        if name and type(name) is str:
+            return holder_of(self.issuer.name, subject, name)
+        user_name = self.claims.get("preferred_username") or self.claims.get("upn")
+        if user_name and type(user_name) is str and user_name != subject:
+            # A user name can be edited or given to someone else, so the subject stands beside it. The name's length is
+            # limited, so a long subject is cut off.
+            whole = f"{user_name} ({subject})"
+            fits = len(f"{self.issuer.name}:{whole}".encode(errors="replace")) <= WHOLE_NAME_BYTES
+            return holder_of(self.issuer.name, subject, whole if fits else f"{user_name} ({subject[:8]}~)")
+        return holder_of(self.issuer.name, subject, subject)
 
     def claim(self, name: str) -> Any:
         """Return the value of a claim, or None. Dots in `name` lead into nested objects."""

@@ -214,6 +214,10 @@ async def test_audit_log_names_the_holder(site):
         ("", {"email": ["a@example.com"], "email_verified": True}, SUBJECT),
         ("upn", {"email": "a@example.com", "upn": "b\n\u202e"}, "b??"),
         ("upn", {"upn": ""}, SUBJECT),
+        ("", {"preferred_username": "a"}, f"a ({SUBJECT})"),
+        ("", {"upn": "ann@example.com"}, f"ann@example.com ({SUBJECT[:8]}~)"),
+        ("", {"preferred_username": ["ann"]}, SUBJECT),
+        ("", {"preferred_username": "ann", "email": "a@example.com", "email_verified": True}, "a@example.com"),
     ],
 )
 async def test_holder_has_a_readable_name(site, name_claim, claims, name):
