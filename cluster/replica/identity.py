@@ -120,6 +120,11 @@ def claim_directory(directory: Path, node: str, peers: Mapping[str, str]) -> Ide
         sync_tree(directory)
     except OSError as error:
         raise IdentityError(f"the data directory {directory} cannot be used: {error.strerror}") from error
+    return read_own_identity(directory, node)
+
+
+def read_own_identity(directory: Path, node: str) -> Identity:
+    """Read the identity file, and check that the directory belongs to `node`. Raises `IdentityError`."""
     identity = read(directory)
     if identity.node != node:
         raise WrongNodeError(f"{directory} holds the data of node {identity.node}, but this is --node {node}")

@@ -97,11 +97,11 @@ def test_old_seal_key_stays_in_its_file_unless_the_cluster_retires_it(certs, mon
 
 def test_may_stop_refuses_only_the_node_that_lacks_a_key():
     lacking = Cluster(state="key-missing")
-    storage, seal = upgrade._missing_keys(lacking, "n1")
+    storage, seal = upgrade._reasons_against_restart(lacking, "n1")
     assert "--ignore-missing-key" in storage
     assert ("keys reset" in seal, "empty disk" in seal) == (True, False)
     for cluster, node in ((lacking, "n2"), (Cluster(state="behind"), "n1")):
-        assert not upgrade._missing_keys(cluster, node)
+        assert not upgrade._reasons_against_restart(cluster, node)
 
 
 @pytest.mark.parametrize("setting", ["tls_ca", "tls_cert", "tls_key", "https_cert", "https_key"])
@@ -114,9 +114,9 @@ def test_may_stop_refuses_a_node_that_has_lost_a_tls_file(certs, setting):
     away = files[setting].rename(certs / "away")
     cluster = Cluster()
     cluster.problems = [asdict(each) for each in check.notices()]
-    (reason,) = upgrade._missing_keys(cluster, "n1")
+    (reason,) = upgrade._reasons_against_restart(cluster, "n1")
     assert (cluster.problems[0]["severity"], str(files[setting]) in reason) == ("critical", True)
-    assert not upgrade._missing_keys(cluster, "n2")
+    assert not upgrade._reasons_against_restart(cluster, "n2")
     away.rename(files[setting])
     assert not check.notices()
 

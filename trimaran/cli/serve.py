@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import os
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
@@ -32,8 +33,10 @@ def serve(**flags: Any) -> int:
     ```
     """
     _import_structlog_without_rich()
-    from trimaran.node.serve import serve as run  # imported late, since --help does not need it
+    from trimaran.node import serve as node  # imported late, since --help does not need it
 
+    began_ns = time.time_ns()
+    is_check = flags.pop("check", False)
     file = flags.pop("config", None)
     given = {name: value for name, value in flags.items() if value not in (None, False)}
     try:
@@ -41,7 +44,9 @@ def serve(**flags: Any) -> int:
         _check_startup_files(config)
     except ConfigError as error:
         raise UsageError(str(error)) from error
-    return run(config)
+    if is_check:
+        return node.check_start(config)
+    return node.serve(config, node.Invocation(given, str(file or ""), file is None or file.is_file(), began_ns))
 
 
 def _check_startup_files(config: Config) -> None:
@@ -78,7 +83,13 @@ def _signature() -> inspect.Signature:
             inspect.Parameter.KEYWORD_ONLY,
             default=None,
             annotation=Annotated[UserPath | None, Parameter(help="A TOML file of settings.")],
-        )
+        ),
+        inspect.Parameter(
+            "check",
+            inspect.Parameter.KEYWORD_ONLY,
+            default=False,
+            annotation=Annotated[bool, Parameter(help="Only check the settings and their files, and change nothing.")],
+        ),
     ]
     for name, field in FIELDS.items():
         meta = field.type.__metadata__[0]

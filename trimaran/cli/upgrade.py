@@ -33,7 +33,7 @@ from trimaran.storage.levels import LAST_RELEASE, LEVEL_SERVED, UNLIMITED_RETENT
 REPORT_LAG_MS = 1000
 """The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
 KEY_CHECK_TIMEOUT_S = 10.0
-"""The longest wait for a node to check its encryption key files again."""
+"""The longest wait for a node to check its files again."""
 KEY_POLL_S = 0.1
 _FINISH = "trimaran cluster upgrade finish"
 
@@ -81,7 +81,8 @@ def may_stop(
 
     It does if the other voters are a majority that is reachable and ready, and that has every log entry which the
     leader had when this command began. That must hold for every shard of the node, and the shards must not be changing.
-    The node must also be able to start again with its key files and certificates. Stop one node at a time.
+    The node must also be able to start again with its current settings and the files that they name.
+    Stop one node at a time.
 
     ```
     trimaran cluster may-stop n2 --wait 10m && systemctl restart trimaran
@@ -99,15 +100,14 @@ def may_stop(
 
 def _wait_until_safe(client: Client, node: str, wait_s: float, ignores_keys: bool) -> list[str]:
     """Poll until `node` may stop, or until the time is up. Returns the reasons why it must not."""
-    if not ignores_keys:
-        # If no node responds, continue: the polling loop below reports the outage.
-        with suppress(Unavailable):
-            _wait_for_key_check(client, node)
+    # If no node responds, continue: the polling loop below reports the outage.
+    with suppress(Unavailable):
+        _wait_for_file_check(client, node)
     poller = Poller(client, printable(f"Do not stop {node} until the cluster responds."), wait_s, outage_s=inf)
     needed_indexes: dict[int, int | None] = {}
     shown: list[str] = []
     for cluster in poller.responses("GET", "/v1/cluster", returns=Status):
-        reasons = [] if ignores_keys else _missing_keys(client, node)
+        reasons = _reasons_against_restart(client, node, ignores_keys=ignores_keys)
         if cluster.get("shards_changing"):
             reasons.append("the shards are being changed")
         for shard in replicas_by_shard(cluster):
@@ -120,8 +120,8 @@ def _wait_until_safe(client: Client, node: str, wait_s: float, ignores_keys: boo
     return reasons
 
 
-def _wait_for_key_check(client: Client, node: str) -> None:
-    """Wait until `node` has checked its encryption key files again, and so has noticed any removed or replaced file.
+def _wait_for_file_check(client: Client, node: str) -> None:
+    """Wait until `node` has checked its files again, and so has noticed any removed or replaced file.
 
     A timeout ends the wait without an error. A node that has stopped checking its files may be stuck and need a
     restart, which the `may-stop` command must not prevent.
@@ -130,10 +130,9 @@ def _wait_for_key_check(client: Client, node: str) -> None:
     first = 0
     while True:
         found = client.request("GET", encryption.PATH, returns=EncryptionOut)
-        has_keys = found["key_id"] or found["seal"]["keys"]
         # The count of the node's checks is missing until its first report arrives.
         numbers = [each.get("check_number", 0) for each in found["nodes"] if each["node"] == node]
-        if not (has_keys and numbers):
+        if not numbers:
             return
         first = first or numbers[0]
         # Wait until the count has risen by two. The next check to finish may have read the files before this command
@@ -143,14 +142,18 @@ def _wait_for_key_check(client: Client, node: str) -> None:
         time.sleep(KEY_POLL_S)
 
 
-def _missing_keys(client: Client, node: str) -> list[str]:
-    """Return why the node could not start again with its key files and certificates."""
+def _reasons_against_restart(client: Client, node: str, *, ignores_keys: bool = False) -> list[str]:
+    """Return why the node could not start again with its current files."""
     try:
         found = client.request("GET", encryption.PATH, returns=EncryptionOut)
         problems = client.request("GET", "/v1/problems", returns=ProblemsOut)["problems"]
     except Unavailable:
-        return ["its keys could not be checked"]
-    reasons = []
+        return ["its files could not be checked"]
+    codes = {"restart-would-fail"} if ignores_keys else {"restart-would-fail", "tls-files-unusable"}
+    own = (each for each in problems if each["code"] in codes and each.get("node") == node)
+    reasons = [f"{each['what']}. {each['remedy']}" for each in own]
+    if ignores_keys:
+        return reasons
     for nodes, last_resort in (
         (found["nodes"], "To give it a new key and an empty disk, add --ignore-missing-key"),
         (found["seal"]["nodes"], "If every copy is lost, see trimaran keys reset --help"),
@@ -158,9 +161,6 @@ def _missing_keys(client: Client, node: str) -> list[str]:
         for each in nodes:
             if each["node"] == node and each["state"] == "key-missing":
                 reasons.append(f"{each['next_step']} {last_resort}")
-    for problem in problems:
-        if problem["code"] == "tls-files-unusable" and problem.get("node") == node:
-            reasons.append(f"{problem['what']}. {problem['remedy']}")
     return reasons
 
 

@@ -48,6 +48,7 @@ from trimaran.node import without_seal_key
 from trimaran.node.config import Config, admin_key, push_proxy
 from trimaran.node.definitions import StartupDefinitions
 from trimaran.node.notify import report_state
+from trimaran.node.restart_check import RestartCheck
 from trimaran.node.self_checks import SelfChecker
 from trimaran.node.serve import GatewayConfig, https, seal_key, tls_files
 from trimaran.node.service_state import ServiceState
@@ -107,6 +108,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
         flow_file=config.data / FLOW_FILE,
         push_proxy=push_proxy(config),
         admin_key=admin_key(config, os.environ),
+        is_production=any((config.https_cert, config.storage_key, config.tls_ca)),
         applies_definitions=config.apply is not None,
     )
     server = HttpServer(
@@ -138,6 +140,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
             gateway.derived_from,
             gateway.conversion_error,
             lambda: definitions.notices,
+            RestartCheck(config, gateway.invocation).notices,
         )
         tasks += [forever(checker.run()), forever(definitions.run())]
         tasks.append(forever(KeyRotation(client, server.keys.seal_file, config.request_timeout_ms).run()))

@@ -1,4 +1,4 @@
-"""A background task of a node's first gateway: it checks its key files, runs access resets and reports to all nodes."""
+"""A background task of a node's first gateway: it checks its files, runs access resets and reports to all nodes."""
 
 from __future__ import annotations
 
@@ -46,6 +46,7 @@ class SelfChecker:
         derived_from: list[str],
         conversion_error: str = "",
         other_notices: Callable[[], list[Notice]] = list,
+        check_restart: Callable[[], list[Notice]] = list,
     ) -> None:
         """derived_from: the ids of the seal keys from which the node derived its certificate, if it did."""
         self._client = client
@@ -56,6 +57,7 @@ class SelfChecker:
         self._reset = AccessReset(client, ring.seal_file, config.data, config.request_timeout_ms)
         self._conversion_error = conversion_error
         self._other_notices = other_notices
+        self._check_restart = check_restart
         self._tls_files = TlsFileCheck(config)
         self._numbers = count(1)
         self._not_ready_reason: str | None = None
@@ -85,6 +87,7 @@ class SelfChecker:
         notices = [*checks.notices, *self._reset.notices(self._config.node), *self._other_notices()]
         config = self._config
         notices += await asyncio.to_thread(self._tls_files.notices)
+        notices += await asyncio.to_thread(self._check_restart)
         notices += keyless_notices(key_set)
         notices += issuer_notices(self._issuers, config.node, keys, client.shard_0.self_checks())
         seal_keys = describe_seal_keys(seal)

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, make
+from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, make, read_all
 from trimaran.api.http.https import Certificate
 from trimaran.api.input.addresses import Address
 from trimaran.api.input.container import with_container_advice
@@ -21,7 +21,8 @@ from trimaran.cluster.network.sockets import ALL_INTERFACES, listening_hosts
 from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_if_world_readable
 from trimaran.cluster.node_settings import ReplicaProcessSettings
 from trimaran.cluster.raft.names import shard_of
-from trimaran.cluster.replica.identity import Identity, IdentityError, claim_directory
+from trimaran.cluster.replica.identity import FILE as IDENTITY_FILE
+from trimaran.cluster.replica.identity import Identity, IdentityError, claim_directory, read_own_identity
 from trimaran.cluster.replica.shards.layout import read_layout
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.runtime.process import configure_logging, worker
@@ -38,8 +39,20 @@ STOP_MARGIN_S = 2.0
 TLS_FOLDER = "tls"
 """Holds the certificates that a node derives from its seal key."""
 _WILDCARDS = frozenset((ALL_INTERFACES, "0.0.0.0", "::"))
+_START_ERRORS = (ConfigError, IdentityError, SealError, StorageKeyError, TlsError, OSError)
 
 _log = structlog.get_logger()
+
+
+class Invocation(msgspec.Struct, frozen=True):
+    """How `trimaran serve` was run, so that the node can read its settings again."""
+
+    flags: dict[str, str | bool] = {}
+    file: str = ""
+    """The settings file, if there is one."""
+    is_file_regular: bool = True
+    began_ns: int = 0
+    """The time before the start read any file."""
 
 
 class GatewayConfig(msgspec.Struct, frozen=True):
@@ -57,6 +70,7 @@ class GatewayConfig(msgspec.Struct, frozen=True):
     """The file descriptor for `notify.report_state`, if systemd expects notifications."""
     conversion_error: str = ""
     """The reason why a store was not converted to the current storage key."""
+    invocation: Invocation = Invocation()
 
 
 def socket_path(config: Config) -> str:
@@ -104,7 +118,7 @@ def is_unsealed(config: Config) -> bool:
     return without_seal_key.is_allowed(config) and not has_had_one
 
 
-def serve(config: Config) -> int:
+def serve(config: Config, invocation: Invocation) -> int:
     """Run a node until it is stopped. Returns its exit code."""
     configure_logging(config.log_format, config.log_level, node=config.node, process="supervisor")
     if not sys.stderr.isatty():  # a node in a terminal ends with that terminal
@@ -115,8 +129,6 @@ def serve(config: Config) -> int:
             _check_ports(config)  # so that a failed first start leaves no directory behind
         identity = claim_directory(config.data, config.node, config.members)
         _check_ports(config)
-        if not config.raft and read_layout(config.data).shard_map.shards:
-            raise ConfigError(f"{config.data} has data shards, which need a Raft address: add --raft HOST:PORT")
         check_replica_ports(config)
         ensure_private_folder(config.data / "shard-0")
         (config.data / "shard-0").chmod(0o700)  # access to its socket gives full control
@@ -124,9 +136,8 @@ def serve(config: Config) -> int:
             make(seal_key(config))  # only a single node creates its own, since a cluster's nodes must share one
         unsealed = is_unsealed(config)
         derived_from = check_certificates(config, unsealed)
-    except (ConfigError, IdentityError, SealError, StorageKeyError, TlsError, OSError) as error:
-        sys.stderr.write(with_container_advice(f"trimaran: {error}") + "\n")
-        return start_failures.exit_code(error, config, seal_key(config))
+    except _START_ERRORS as error:
+        return _refuse_start(error, config)
     record_location(config.data, config.storage_key)
     _log.info("node starting", http=config.http, data=str(config.data))
     if unsealed:
@@ -138,8 +149,39 @@ def serve(config: Config) -> int:
         return 0
     shard = _shard_config(config, identity, unsealed)
     settings = config.to_json().decode()
-    gateway = GatewayConfig(os.getpid(), shard.socket, settings, 0, unsealed, derived_from, None, conversion_error)
+    gateway = GatewayConfig(
+        os.getpid(), shard.socket, settings, 0, unsealed, derived_from, None, conversion_error, invocation
+    )
     return asyncio.run(_supervise(config, shard, gateway))
+
+
+def check_start(config: Config) -> int:
+    """Run the checks of `serve` without changing a file. Returns the exit code of a failed start, or 0.
+
+    The node may be running, so a port may be in use.
+    """
+    configure_logging(config.log_format, "error", node=config.node, process="check")
+    try:
+        storage_keys.check_keys(config)
+        if os.path.lexists(config.data / IDENTITY_FILE):
+            read_own_identity(config.data, config.node)
+        for flag, address in _addresses(config).items():
+            _check_free(flag, Address(address.host, 0))
+        check_replica_ports(config)
+        https(config)
+        if config.raft and config.tls_ca is None and not is_unsealed(config):
+            if config.peers or config.seal_key is not None:  # otherwise the start creates the file
+                read_all(seal_key(config))
+        elif config.tls_ca is not None and (files := tls_files(config)) is not None:
+            Tls(files, config.node)
+    except _START_ERRORS as error:
+        return _refuse_start(error, config)
+    return 0
+
+
+def _refuse_start(error: Exception, config: Config) -> int:
+    sys.stderr.write(with_container_advice(f"trimaran: {error}") + "\n")
+    return start_failures.exit_code(error, config, seal_key(config))
 
 
 async def _supervise(config: Config, shard: ReplicaConfig, gateway: GatewayConfig) -> int:
@@ -181,25 +223,37 @@ def check_certificates(config: Config, unsealed: bool = False) -> list[str]:
     return derived_from
 
 
-def _check_ports(config: Config) -> None:
-    for flag, address in (("--http", config.http), ("--raft", config.raft)):
-        if address:
-            _check_free(flag, Address.parse(address))
+def _addresses(config: Config) -> dict[str, Address]:
+    """Return the addresses at which the node listens, by flag."""
+    addresses = {flag: Address.parse(text) for flag, text in (("--http", config.http), ("--raft", config.raft)) if text}
     if (liveness := liveness_address(config)) is not None:
-        _check_free("--liveness-port", liveness)
+        addresses["--liveness-port"] = liveness
+    return addresses
+
+
+def _check_ports(config: Config) -> None:
+    for flag, address in _addresses(config).items():
+        _check_free(flag, address)
+
+
+def check_new_ports(config: Config, running: Config) -> None:
+    """Check the ports of `config` that the running node does not hold. Raises `ConfigError` and `OSError`."""
+    held = {address.port for address in _addresses(running).values()}
+    for flag, address in _addresses(config).items():
+        if address.port not in held:
+            _check_free(flag, address)
 
 
 def check_replica_ports(config: Config) -> None:
-    """Raise `ConfigError` if the node would take the port of a data replica, which could then never start."""
+    """Raise `ConfigError` if a data replica could never start: the node has no Raft address, or takes its port."""
     layout = read_layout(config.data)
+    if not config.raft and layout.shard_map.shards:
+        raise ConfigError(f"{config.data} has data shards, which need a Raft address: add --raft HOST:PORT")
     owners = {layout.shard_map.replicas[name]: name for name in layout.replicas_on(config.node)}
     if not (owners and config.raft):
         return
     raft = Address.parse(config.raft)
-    addresses = {"--raft": raft, "--http": Address.parse(config.http)}
-    if (liveness := liveness_address(config)) is not None:
-        addresses["--liveness-port"] = liveness
-    for flag, address in addresses.items():
+    for flag, address in _addresses(config).items():
         is_same_host = address.host == raft.host or not _WILDCARDS.isdisjoint((address.host, raft.host))
         if is_same_host and address.port in owners:
             shard = shard_of(owners[address.port])
