@@ -155,6 +155,8 @@ WORKFLOW_DIGESTS_LEVEL = 13
 """A workflow's nodes have digests, so that its id is refused for other content (`storage.rules.workflows.upload`)."""
 RATE_WINDOWS_LEVEL = 13
 """A rate limit holds in every period, survives its change, and refunds released messages (`storage.work.limiters`)."""
+DECLINED_BACKUPS_LEVEL = 13
+"""`ForgetBackups` can record that the cluster needs no backups."""
 BACKLOG_LIMITS_LEVEL = 13
 """Changed limits on groups and attempts apply to the messages that a queue holds (`storage.rules.backlog`)."""
 

@@ -39,6 +39,8 @@ SECOND_MS = 1000
 MINUTE_MS = 60 * SECOND_MS
 DAY_MS = 24 * 60 * MINUTE_MS
 _YEAR_MS = 366 * DAY_MS
+REPLY_TAG = "reply-queue"
+"""A queue with this tag, whatever its value, holds replies that may stay unread. They are not reported as problems."""
 
 WARNING_AGE_MS = 15 * MINUTE_MS
 """The default age at which an unfinished message is reported as a problem. `age_warning_ms` overrides it."""
@@ -351,7 +353,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
             description="The age at which an unfinished message is reported as a problem. The age counts from when the "
             "message first became available for delivery. With 0, the limit is 15 minutes. For a leased message, that "
             "default limit rises to `lease_ms` if `lease_ms` is longer. The default limit does not apply to a "
-            "temporary queue, whose `delete_unused_after_ms` is set to one day or less."
+            "queue with the tag `reply-queue`."
         ),
     ] = 0
 

@@ -99,7 +99,8 @@ async def _is_already_applied(client: ShardRouter, seal_file: SealFile, operatio
             found = await _read(client, GetWorkflow(operation.queue, operation.workflow))
             return found.workflow.phase > Phase.RUNNING
         case ForgetBackups():
-            return (await _read(client, GetBackupStatus())).backup is None
+            backup = (await _read(client, GetBackupStatus())).backup
+            return backup is not None and backup.is_declined
         case ResumeCluster():
             restore = (await _read(client, GetBackupStatus())).restore
             return restore is None or not restore.is_paused

@@ -11,6 +11,7 @@
 # series per queue across leader changes. Each `runbook` annotation names a section of Trimaran's documentation.
 # Once shards are enabled, the metrics of replicas have the label `shard`. `shard=~"|0"` selects shard 0 in either case.
 # A cluster is identified by `job` and, if the targets have that label, by `namespace`.
+# A queue's metrics can be missing from some scrapes when the leader changes. `keep_firing_for` bridges that gap.
 # A pod without an address is no target and has no `up`, so some rules also count the peers that the other nodes report.
 groups:
 - name: trimaran
@@ -18,12 +19,14 @@ groups:
 
   # --- outages ---
   - alert: TrimaranNoLeader
-    # `absent` cannot notice one namespace among several. One that has lost all its targets is remembered for an hour.
+    # `absent` cannot notice one namespace among several. One that has lost all its targets is remembered, at first by `up`,
+    # and then by this alert itself. `dashboards export --removed-namespace` ends that for a cluster that was uninstalled.
     # After a handover, the new leader's next scrape can be a minute away. Meanwhile, all nodes know a leader.
     expr: >
       max by (job, namespace) (trimaran_leader{shard=~"|0"}) == 0
       unless min by (job, namespace) (trimaran_has_leader{shard=~"|0"}) == 1
-      or (group by (job, namespace) (max_over_time(up{job="trimaran",namespace!=""}[1h]))
+      or (group by (job, namespace) (max_over_time(up{job="trimaran",namespace!=""}[1h])
+      or max_over_time(ALERTS{alertname="TrimaranNoLeader",job="trimaran",namespace!=""}[1h]))
       unless on (job, namespace) trimaran_leader)
       or on (job) absent(trimaran_leader{job="trimaran"})
     for: 30s
@@ -156,6 +159,7 @@ groups:
   - alert: TrimaranQueueFull
     expr: max by (job, namespace) (trimaran_problems{code="queue-full"}) > 0
     for: 5m
+    keep_firing_for: 2m
     summary: "Full queues that refuse messages: {{ $value }}"
     queue: QUEUE
     hint: "The queues are:{{ range printf `topk(10, group by (queue) (trimaran_problem_seconds{job=%q,namespace=%q,code=%q}))` $labels.job $labels.namespace `queue-full` | query }} {{ .Labels.queue }}{{ end }}"
@@ -180,19 +184,23 @@ groups:
     # The queue's setting `age_warning` decides how long its messages may wait.
     expr: max by (job, namespace, queue) (trimaran_problem_seconds{code="queue-waits"})
     for: 5m
+    keep_firing_for: 2m
     summary: "The oldest ready message of {{ $labels.queue }} has waited {{ $value | humanizeDuration }}"
   - alert: TrimaranGroupBlocked
     expr: max by (job, namespace, queue) (trimaran_queue_blocked_seconds) > 0
     for: 2m
+    keep_firing_for: 2m
     summary: "A FIFO group of {{ $labels.queue }} has been blocked for {{ $value | humanizeDuration }}"
   - alert: TrimaranMessageFailing
     expr: max by (job, namespace, queue) (trimaran_queue_message_failures) > 0
     for: 5m
+    keep_firing_for: 2m
     summary: "A message of {{ $labels.queue }} has failed {{ $value }} times"
     hint: "To limit the retries, set attempts_max on the queue."
   - alert: TrimaranScheduleFailing
     expr: max by (job, namespace, schedule) (trimaran_schedule_failing) > 0
     for: 5m
+    keep_firing_for: 2m
     summary: "Schedule {{ $labels.schedule }} fails to send its message"
   - alert: TrimaranPushFailing
     # A node on which push is off sends no request, so no target can fail there.
@@ -200,6 +208,7 @@ groups:
       max by (job, namespace, queue) (trimaran_push_failing) > 0
       or max by (job, namespace) (trimaran_problems{code="push-off"}) > 0
     for: 5m
+    keep_firing_for: 2m
     summary: "{{ with $labels.queue }}The push target of {{ . }} is failing or disabled{{ else }}Push targets exist, but a node has no --push-allow{{ end }}"
 
   # --- all other problems that `trimaran doctor` reports ---
@@ -218,6 +227,7 @@ groups:
       or trimaran_problem_seconds{code="dead-letters"} and on (job, namespace) ALERTS{alertname="TrimaranGivenUpElsewhere"})
       unless on (job, namespace, code, queue, schedule) ALERTS{alertname="TrimaranWorkUnfinished",alertstate="firing"})
     for: 5m
+    keep_firing_for: 2m
     summary: "Work in {{ $labels.queue }}{{ with $labels.schedule }} from schedule {{ . }}{{ end }} does not finish: {{ $labels.code }}"
   - alert: TrimaranProblem
     # The selector leaves out the codes that other rules select. Other rules also measure the health of nodes directly.
@@ -231,6 +241,8 @@ groups:
       trimaran_problems{code=~"no-leader|.*-majority|node-(silent|unfit|behind)|shard-.*-(unavailable|replica)|queues-unknown"} and on (job, namespace)
       ALERTS{alertname=~"Trimaran(NoLeader|ShardUnavailable|NodeDown|BareMajority|NodesApart|PeerBehind)"}
       or trimaran_problems{code=~"node-unfit|shard-.*-replica"} and on (job, namespace) ALERTS{alertname=~"Trimaran(LittleRoom|Damaged)"}
+      or trimaran_problems{code="store-nearly-full"} and on (job, namespace)
+      ALERTS{alertname=~"Trimaran(LittleRoom|RoomEndsWithinADay)"}
       or trimaran_problems{code="states-differ"} and on (job, namespace) ALERTS{alertname="TrimaranDamaged"}
       or trimaran_problems{code="slow-disk"} and on (job, namespace) ALERTS{alertname="TrimaranSlowDisk"}
       or trimaran_problems{code="backup-overdue"} and on (job, namespace) ALERTS{alertname="TrimaranBackupOverdue"})

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from trimaran.cluster.diagnosis.clock_problems import find_clock_problems
 from trimaran.cluster.diagnosis.encryption import Encryption, Sealing, find_exposed_files
-from trimaran.cluster.diagnosis.full_stores import find_full_stores
+from trimaran.cluster.diagnosis.full_stores import find_full_stores, find_nearly_full_stores
 from trimaran.cluster.diagnosis.known_damage import find_known_damage
 from trimaran.cluster.diagnosis.outage import Outage
 from trimaran.cluster.diagnosis.problems import (
@@ -134,6 +134,7 @@ class Diagnosis:
         record = self._view.shard_0.key_record()
         return [
             *find_known_damage(status),
+            *find_nearly_full_stores(each for shard in self._shard_reports().values() for each in shard.values()),
             *find_upgrade_notes(status),
             *Encryption(status, checks, record).findings(),
             *Sealing(status, checks, record).findings(),

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from trimaran.cluster.diagnosis.problems import Finding, finding
 from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus
 from trimaran.cluster.network.wire import Report
+from trimaran.cluster.raft.names import node_of
 
 
 def find_full_stores(
@@ -29,6 +30,14 @@ def find_full_stores(
         code, about = ("shard-N-replica", f", shard {shard.shard}") if shard.shard else ("node-unfit", "")
         what = f"{each.name}{about}: {each.shortage}"
         yield finding(code, what, node=each.name, shard=shard.shard, is_full=True, **_limit([reports.get(each.name)]))
+
+
+def find_nearly_full_stores(reports: Iterable[Report]) -> Iterator[Finding]:
+    """Yield a finding for each node on which a replica still has space for new messages, but little."""
+    by_node = {node_of(each.node): each for each in reports if each.is_nearly_full and not each.full_reason}
+    for node, report in sorted(by_node.items()):
+        what = f"The {'store' if report.is_at_size_limit else 'disk'} of {node} is nearly full"
+        yield finding("store-nearly-full", what, node=node, **_limit([report]))
 
 
 def describe_full_stores(reports: Iterable[Report]) -> str:

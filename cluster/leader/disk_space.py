@@ -76,6 +76,8 @@ class ClusterDiskSpace:
         While this is true, the replica saves space by no longer retaining old log entries for absent members or for
         backups.
         """
+        self.is_nearly_full = False
+        """Whether an operator should make space for this replica now, before it refuses messages."""
         self.size_limit: int | None = None
         """The store's size limit, if that leaves less space than the disk does."""
         self._since_s = 0.0
@@ -103,11 +105,14 @@ class ClusterDiskSpace:
             return f"the disk is full: {reserve}"
         return f"the store is full: of --store-bytes-max ({self.size_limit} bytes), {reserve}"
 
-    def measured(self, free_bytes: int, now_s: float, size_limit: int | None = None) -> None:
-        """Record how many bytes are free for this replica's store. See `Store.size_limit`."""
+    def measured(self, free_bytes: int, now_s: float, size_limit: int | None = None, used_bytes: int = 0) -> None:
+        """Record how many bytes are free for this replica's store, and how many it uses. See `Store.size_limit`."""
         had_space = self.has_local_space
         self.has_local_space = free_bytes >= self.reserve_bytes
         self.is_local_space_low = free_bytes < 2 * self.reserve_bytes
+        is_disk_low = size_limit is None and self.is_local_space_low  # other files may be what fills the disk
+        usable_bytes = free_bytes - self.reserve_bytes
+        self.is_nearly_full = is_disk_low or 10 * usable_bytes < used_bytes + usable_bytes
         self.size_limit = size_limit
         if had_space is not self.has_local_space:
             self._since_s = now_s

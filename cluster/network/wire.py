@@ -329,6 +329,10 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     connected_peers: list[str] = []
     """The other replicas that this replica is connected to."""
 
+    # Space
+    is_nearly_full: bool = False
+    """Whether little or no space is left for new messages."""
+
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):
     """Requests the digest of this replica's state, whether or not it is the leader. Response: `DigestResponse`."""

@@ -155,7 +155,7 @@ class Replica:
     def _poll_clock_and_disk(self, now_s: float) -> None:
         parts = self.parts
         self._polled_s = now_s
-        parts.disk_space.measured(parts.store.available_bytes(), now_s, parts.store.size_limit)
+        parts.disk_space.measured(parts.store.available_bytes(), now_s, parts.store.size_limit, parts.store.used_bytes)
         parts.timekeeper.poll()
 
     def _respond(self) -> None:

@@ -48,6 +48,7 @@ def build_report(parts: ReplicaParts) -> Report:
         snapshot_error=engine.snapshot_receiver.error,
         store_state=store_state(engine, health.cause, parts.staleness),
         is_at_size_limit=parts.disk_space.size_limit is not None,
+        is_nearly_full=parts.disk_space.is_nearly_full,
         clock_skews_s=parts.timekeeper.wall_clocks.skews_s,
         slow_sync_ms=round(1000 * engine.syncs.slow_s),
         key_record=parts.key_record,

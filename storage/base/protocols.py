@@ -401,6 +401,10 @@ class Store(State, Protocol):
         """
 
     @property
+    def used_bytes(self) -> int:
+        """The space that the store takes up."""
+
+    @property
     def size_limit(self) -> int | None:
         """The store's configured size limit in bytes, or None if the disk would fill up before that limit is reached.
 

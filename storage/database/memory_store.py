@@ -367,6 +367,10 @@ class MemoryStore(Store):
         return self._bytes_max - self._used_bytes
 
     @property
+    def used_bytes(self) -> int:
+        return self._used_bytes
+
+    @property
     def size_limit(self) -> int | None:
         return self._bytes_max
 

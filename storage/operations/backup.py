@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.levels import DECLINED_BACKUPS_LEVEL, LEVEL_MIN
 from trimaran.storage.limits import TIME_END_MS
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
@@ -33,6 +34,16 @@ class ForgetBackups(Command[Done], frozen=True, tag=121):
     """Delete the record of the last backup, so that no further one is expected."""
 
     traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+
+    declines: bool = False
+    """Whether to record that the cluster needs no backups (`LastBackup.is_declined`)."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return DECLINED_BACKUPS_LEVEL if self.declines else LEVEL_MIN
+
+    def without_optional_values(self) -> ForgetBackups:
+        return ForgetBackups() if self.declines else self
 
 
 class MarkRestored(Command[Done], frozen=True, tag=122):

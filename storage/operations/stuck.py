@@ -97,7 +97,7 @@ class StuckMessagesWithAges(StuckMessages, frozen=True, tag=240):
     progress: dict[str, QueueProgress]
     """By queue name."""
     oldest: dict[str, list[StuckMessage]]
-    """Maps a queue's name to at most two messages that have been delivered but not acked.
+    """Maps a queue's name to at most two messages that have been delivered but not acked, and one retry of a task.
 
     One is the oldest message for which `is_running_normally` is true. The other is the oldest message for which
     `is_running_normally` is false. In both, `since_ms` is when the message first became available for delivery.

@@ -13,11 +13,13 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from operator import attrgetter
 
+from msgspec.structs import replace
+
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.dates import read_calendar
 from trimaran.storage.limits import LIST_BYTES_MAX, LIST_RECORD_BYTES, SCHEDULE_LATE_MS
-from trimaran.storage.lookup import find_message, find_queue, state_of
+from trimaran.storage.lookup import find_message, find_queue, read_messages, state_of
 from trimaran.storage.operations.stuck import (
     RAN_AHEAD,
     SKIPPING,
@@ -35,6 +37,7 @@ from trimaran.storage.operations.stuck import (
 )
 from trimaran.storage.placement import listed
 from trimaran.storage.queries.summary import clock_ms
+from trimaran.storage.queries.task_names import find_call
 from trimaran.storage.records import DEAD, NEVER, NO_EXTRAS, Chunk, Queue, Schedule, Segment
 from trimaran.storage.work import lifetimes, losses
 from trimaran.storage.work.segments import is_scheduled
@@ -45,6 +48,10 @@ TIMERS_MAX = 1000
 """The maximum number of chunks (stored batches of messages) that are read to find a queue's oldest lease and oldest
 retry. Only chunks with a timer are read, because every leased or delayed message has a timer.
 """
+RESENDS_MIN = 6
+"""The number of retries from which a task's age is estimated. With a growing delay, the estimate is too high."""
+RESEND_MS_MIN = 1000
+"""The time that a retry without a delay is assumed to take."""
 PAGE_BYTES = LIST_BYTES_MAX // 8
 """The size of the records that one query reads, plus one queue or schedule: about 2 ms of the replica's time."""
 
@@ -75,7 +82,7 @@ def _stuck_messages(state: State, query: FindStuckMessages) -> StuckMessages:
         sample = _Sample(state, queue)
         found.append(StuckQueue(name, sample.most_failed(), sample.longest_blocking(before_ms)))
         progress[name] = QueueProgress(*sample.leases(), losses.read(state, queue))
-        oldest[name] = sample.oldest_delivered()
+        oldest[name] = sample.oldest_delivered() + sample.longest_resent()
         bytes_left -= sample.read_bytes
     return StuckMessagesWithAges(found, progress, oldest) if progress else StuckMessages(found)
 
@@ -155,6 +162,31 @@ class _Sample:
                 elif segment.ready_ms > since_ms or segment.attempts or segment.due_ms:
                     returned.append(message)
         return [min(each, key=attrgetter("since_ms", "message_id")) for each in (running, returned) if each]
+
+    def longest_resent(self) -> list[StuckMessage]:
+        """Return the task that Celery, dramatiq or taskiq has been retrying longest, if there is one.
+
+        These libraries send a new message for each retry, which carries only a count. The task's age is therefore an
+        estimate, which assumes that the earlier retries had the same delay as this one.
+        """
+        found = list[StuckMessage]()
+        for chunk_id, chunk in self._chunks.items():
+            # The libraries send each task alone, with its id as the key.
+            if chunk.count != 1 or not (chunk.extras or NO_EXTRAS).key or not chunk.segments:
+                continue
+            (segment,) = chunk.segments
+            if segment.due_ms == DEAD or self.read_bytes + int.from_bytes(chunk.sizes, "little") > LIST_BYTES_MAX // 2:
+                continue
+            (stored,) = read_messages(self._state, chunk, 0, 1)
+            self.read_bytes += stored.body_bytes
+            call = find_call(stored.body)
+            if call is not None and (retries := call.retries) >= RESENDS_MIN:
+                due_ms = lifetimes.first_due_ms(self._state, self._queue.number, chunk_id, chunk)
+                due_ms = segment.due_ms if segment.due_ms > 0 and is_scheduled(segment) else due_ms
+                since_ms = max(1, chunk.sent_ms - (retries - 1) * max(due_ms - chunk.sent_ms, RESEND_MS_MIN))
+                message = _describe(chunk_id, chunk, segment, since_ms)
+                found.append(replace(message, failures=message.failures + retries))
+        return sorted(found, key=attrgetter("since_ms", "message_id"))[:1]
 
     def _read_retries(self) -> None:
         """Load up to `TIMERS_MAX` chunks with timers into the cache, to find the messages that wait for a retry.

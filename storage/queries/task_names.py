@@ -17,6 +17,7 @@ ABSENT = msgspec.Raw(b'""')
 _BASE64_OBJECT = b"eyJ"
 """The first bytes of a base64-encoded JSON object. Kombu, Celery's messaging library, uses base64 to send over SQS."""
 _NO_RETRIES = (b'""', b"0", b'"0"', b"null")
+_RETRY_DIGITS_MAX = 9
 _PLACEHOLDERS = {b"NaN": b"0.0e-0000001", b"Infinity": b"0.0e-0000002", b"\\ud": b"\\u005cu005cud"}
 """Python's JSON encoder writes NaN, infinity and lone surrogates, which msgspec refuses even in a member that it skips.
 
@@ -69,9 +70,18 @@ class Call(msgspec.Struct, frozen=True):
 
         These libraries do not nack a failed message. They send a new message that carries a count of retries.
         """
+        return any(count not in _NO_RETRIES for count in self._retry_counts())
+
+    @property
+    def retries(self) -> int:
+        """The number of this retry, or 0 if the message is none or does not say."""
+        counts = (count.strip(b'"') for count in self._retry_counts())
+        return max((int(count) for count in counts if count.isdigit() and len(count) <= _RETRY_DIGITS_MAX), default=0)
+
+    def _retry_counts(self) -> list[bytes]:
         envelope = self.envelope
         counts = envelope.headers.retries, nested(envelope.options).retries, nested(envelope.labels).taskiq_retries
-        return any(bytes(count) not in _NO_RETRIES for count in counts)
+        return [bytes(count) for count in counts]
 
 
 def is_object(value: msgspec.Raw) -> bool:

@@ -20,6 +20,11 @@ class LastBackup(msgspec.Struct, array_like=True, frozen=True):
         """The time of the backup, or None if only the schedule was reported. Show this, and never `at_ms`."""
         return None if self.at_ms == NO_BACKUP_MS else self.at_ms
 
+    @property
+    def is_declined(self) -> bool:
+        """Whether an operator has said that the cluster needs no backups, and none was reported since."""
+        return self.at_ms == NO_BACKUP_MS and not self.every_ms
+
 
 class Restore(msgspec.Struct, array_like=True, frozen=True):
     """The restore that created this cluster."""

@@ -15,6 +15,7 @@ from trimaran.storage.operations.backup import BackupOperation, ForgetBackups, M
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.refusals import MALFORMED, Refused
 from trimaran.storage.records import LastBackup, Queue, Restore
+from trimaran.storage.records.backup import NO_BACKUP_MS
 from trimaran.storage.rules.access_keys import remove_all_keys
 from trimaran.storage.work.backup import find_last_backup, find_restore
 from trimaran.storage.work.numbers import first_message_id
@@ -34,6 +35,8 @@ def apply(work: UnitOfWork, operation: BackupOperation) -> Done | Refused:
             at_ms = operation.at_ms if is_future else max(last.at_ms, operation.at_ms)
             backup = LastBackup(at_ms, operation.every_ms or last.every_ms)
             work.state.put(keys.LAST_BACKUP_KEY, records.encode(backup))
+        case ForgetBackups(declines=True):
+            work.state.put(keys.LAST_BACKUP_KEY, records.encode(LastBackup(NO_BACKUP_MS, 0)))
         case ForgetBackups():
             work.state.delete(keys.LAST_BACKUP_KEY)
         case MarkRestored():

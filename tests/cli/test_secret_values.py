@@ -197,7 +197,7 @@ def leaks(kinds, monkeypatch, capsys):
     def start(*arguments, **_):
         raise CommandError(f"would start with {arguments}")
 
-    def serve(config):
+    def serve(config, _invocation):
         sys.stderr.write(repr(config))  # as the node's log would
         return 1
 

@@ -66,6 +66,12 @@ _EACH_MINUTE = " _ _ _ ".join
 
 SCENARIOS = (
     Scenario(
+        "a backlog is missing from one scrape, because the leader changes; later it is gone",
+        "1m",
+        {_BACKLOG.format("a"): "1000x10 stale", _BACKLOG.format("b"): "_x12 1000x10 stale"},
+        {(f"{at}m", "TrimaranQueueOld"): [QUEUE] if at < 30 else [] for at in (10, 11, 13, 30)},
+    ),
+    Scenario(
         "with a scrape each minute, the old leader is seen to step down long before the new one is seen to lead",
         "15s",
         _nodes("trimaran_leader", _EACH_MINUTE("1100"), "_ _ _ " + _EACH_MINUTE("0011"))
@@ -143,9 +149,9 @@ SCENARIOS = (
     Scenario(
         "beside a healthy namesake, a cluster loses its leader, then its nodes, and then its targets",
         "1m",
-        _in("prod", _nodes("trimaran_leader", "1x10 0x9 stale") | _nodes("up", "1x20 0x9 stale"))
-        | _in("staging", _nodes("trimaran_leader", "1x100") | _nodes("up", "1x100")),
-        {(f"{at}m", "TrimaranNoLeader"): [PROD] if 10 < at < 90 else [] for at in (5, 15, 25, 85, 95)},
+        _in("prod", _nodes("trimaran_leader", "1x10 0x9 stale _x228 1x50") | _nodes("up", "1x20 0x9 stale"))
+        | _in("staging", _nodes("trimaran_leader", "1x300") | _nodes("up", "1x300")),
+        {(f"{at}m", "TrimaranNoLeader"): [PROD] if 10 < at < 250 else [] for at in (5, 15, 25, 95, 240, 260)},
     ),
     Scenario(
         "shard 2 has an election, and later no leader; then shard 0 has none while shard 1 has one",
@@ -246,7 +252,7 @@ SCENARIOS = (
         {
             ("3m", "TrimaranPushFailing"): [],
             ("16m", "TrimaranPushFailing"): [QUEUE],
-            ("26m", "TrimaranPushFailing"): [],
+            ("28m", "TrimaranPushFailing"): [],
         },
     ),
     Scenario(

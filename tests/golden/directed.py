@@ -139,7 +139,7 @@ def scripts() -> list[Script]:
     cases += (_refused_and_repeated_runs, _selective_redrives, _bulk_changes)
     cases += (_default_dedup_and_replacements, _needed_queues, _moved_dedup_ids, _recreated_topic)
     cases += (_unlimited_retention, _used_ids)
-    cases += (_workflow_digests,)
+    cases += (_workflow_digests, _declined_backups)
     cases += (_rate_windows, _changed_limits)
     return [case().script for case in cases]
 
@@ -586,6 +586,14 @@ def _interrupted_workflows() -> Writer:
     log.do(queues.DeleteQueue("q"), CancelWorkflow("small", "evicted"))
     log.after(0, steps_max=2)
     log.after(0)
+    return log
+
+
+def _declined_backups() -> Writer:
+    log = Writer("declined backups")
+    log.do(RaiseLevel(13))
+    log.do(backup.RecordBackup(5, 1000), backup.ForgetBackups(declines=True))
+    log.do(backup.RecordBackup(6))
     return log
 
 

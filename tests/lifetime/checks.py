@@ -25,12 +25,14 @@ COUNTED_EVENTS = {"scrub finished": "scrubs", "snapshot installed": "snapshots"}
 async def cluster_problems(site: Site, machine: Machine) -> list[dict[str, Any]] | None:
     """Return the problems that make a node's `doctor` exit with 1, or None if it does not respond.
 
-    Problems of queues are left out, because the applications leave dead letters and old messages on purpose.
+    Problems of queues are left out, because the applications leave dead letters and old messages on purpose. So is
+    `no-backups`, because only some procedures run backups.
     """
     status, response = await site.call(machine, "GET", "/v1/problems")
     if status != 200:
         return None
-    return [each for each in response["problems"] if each["severity"] != "note" and "queue" not in each]
+    failures = (each for each in response["problems"] if each["severity"] != "note")
+    return [each for each in failures if "queue" not in each and each["code"] != "no-backups"]
 
 
 async def doctor_is_silent(site: Site) -> None:

@@ -9,17 +9,22 @@ Each function starts an incident and returns its queue's name. It is reported af
 
 from __future__ import annotations
 
+import itertools
 import math
 import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import pytest
+from celery import Celery
 
+import trimaran.kombu  # noqa: F401
 from tests.waiting import eventually, eventually_blocking
 from trimaran.client.background import in_background
 from trimaran.tasks import App, RetryLater, current_task
@@ -301,3 +306,34 @@ def failed_workflow(stage: Stage) -> str:
     stage.app.chain(tasks["fetch_rows"].bind(), tasks["render_report"].bind(), tasks["fetch_rows"].bind()).enqueue()
     stage.wait_for("reports", dead=1)
     return "reports"
+
+
+def self_deleting_work_queue_loses_everything(stage: Stage) -> str:
+    """Its name ends with a UUID, as that of Celery's reply queue does."""
+    queue = stage.client.queue(f"jobs-{uuid4()}").create(delete_unused_after=86_400)
+    stage.every_step.append(lambda: queue.send("job", ttl=10))
+    return queue.name
+
+
+def celery_retries(stage: Stage, name: str, *, times: float, first: int = 1) -> str:
+    """Do what a worker would do with a task that fails `times` times, and retries after a minute."""
+    app = Celery(name, broker=stage.client.url.replace("http", "trimaran"), set_as_current=False)
+    stage.exits.callback(app.close)
+    task_id = app.send_task("sync", queue=name).id
+    queue = stage.client.queue(name, bytes)
+    retries = itertools.count(first)
+
+    def run_task() -> None:
+        for message in queue.receive_batch(wait=0):
+            message.ack()
+            if (number := next(retries)) <= times:
+                eta = datetime.fromtimestamp(time.time() + 60, UTC)
+                app.send_task("sync", queue=name, task_id=task_id, retries=number, eta=eta)
+
+    stage.every_step.append(run_task)
+    return name
+
+
+def celery_retries_forever(stage: Stage) -> str:
+    """The task has a head start of ten retries, because a stage delivers only one in each step."""
+    return celery_retries(stage, "syncs", times=math.inf, first=11)

@@ -18,6 +18,7 @@ from tests.deploy.test_alerts import ALERTS, RULES
 from tests.deploy.test_dashboards import filled, query_of
 from tests.monitoring import healthy, incidents
 from trimaran.api.monitoring.dashboards import OVERVIEW
+from trimaran.cli.main import run
 from trimaran.cluster.problems.catalogue import CATALOGUE, advise, template
 
 FIRING = 'ALERTS{alertstate="firing"}'
@@ -70,7 +71,12 @@ CASES = (
     Case(incidents.everything_expires, "messages-lost", "WorkUnfinished:messages-lost"),
     Case(incidents.most_messages_expire, "messages-lost", "WorkUnfinished:messages-lost"),
     Case(incidents.some_messages_keep_being_dropped, "messages-lost", "WorkUnfinished:messages-lost"),
+    Case(incidents.self_deleting_work_queue_loses_everything, "messages-lost", "WorkUnfinished:messages-lost"),
+    Case(incidents.celery_retries_forever, "message-overdue", "WorkUnfinished:message-overdue"),
     Case(healthy.celery_with_unread_results),
+    Case(healthy.celery_task_that_succeeds_at_its_eighth_retry),
+    Case(healthy.unread_replies_in_queues_of_the_last_release),
+    Case(healthy.quota_that_is_mostly_used),
     Case(healthy.replies_for_a_client_that_left),
     Case(healthy.queue_that_is_drained_at_night),
     Case(healthy.fifo_group_that_waits_for_the_night),
@@ -177,6 +183,7 @@ def test_healthy_patterns_are_silent_for_a_day(tmp_path):
             stage.advance(300, 300)
             assert not stage.problems(), f"after {stage.elapsed_s / 60} minutes"
             recording.add(stage.scrape())
+        assert run(["doctor", "--url", stage.client.url]) == 0
         for queue, acked in (("bank", 1), ("videos", 1), ("reminders", 2), ("newsletter", 90)):
             assert stage.client.queue(queue).info()["counts"]["acked"] == acked
     checks = [expect("max_over_time(ALERTS[1d])", 5 * (steps - 1), {})]

@@ -68,7 +68,7 @@ def test_losses_are_reported_while_nothing_is_acked(stage):
 def test_intended_waits_and_losses_are_silent(stage):
     client = stage.client
     client.queue("samples").create(retention=MINUTE, loss_warning=False).send(1)
-    client.queue("events").create(retention=MINUTE, delete_unused_after=3600).send(1)
+    client.queue("events").create(retention=MINUTE, tags={"reply-queue": "true"}).send(1)
     client.queue("eta").create().send(1, delay=3600)
     client.queue("dead").create(retention=MINUTE)
     for name, target in (("moves", "dead"), ("keeps", None)):

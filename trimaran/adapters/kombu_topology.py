@@ -31,6 +31,7 @@ from trimaran.client.errors import AccessDenied, APIError, Conflict, NotFound, T
 from trimaran.client.names import sanitize_name
 from trimaran.client.options import encode_settings
 from trimaran.common.threads import call_in_thread
+from trimaran.storage.settings import REPLY_TAG
 
 NO_KEY = "-"
 """Replaces the empty routing key, because a subscription with an empty pattern would match every message."""
@@ -172,6 +173,8 @@ class Topology(virtual.Channel):
         tags = self._host.tags | declared.get("tags", {})
         if (exclusive or auto_delete) and not self._is_private(queue):
             tags[LIFETIME_TAG] = EXCLUSIVE if exclusive else AUTO_DELETE
+        if is_internal or exclusive:
+            tags[REPLY_TAG] = "true"
         unset = {name: value for name, value in defaults.items() if f"{name}_ms" not in declared}
         return unset | declared | {"tags": tags}
 

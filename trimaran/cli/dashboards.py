@@ -36,6 +36,9 @@ def export(
     *,
     job: Annotated[str, Parameter(help="The job_name under which Prometheus scrapes the nodes.")] = "trimaran",
     runbook_url: Annotated[str, Parameter(help="The address of your copy of the page Runbooks, for links.")] = "",
+    removed_namespace: Annotated[
+        list[str] | None, Parameter(help="A Kubernetes namespace whose cluster was uninstalled, and is not missed.")
+    ] = None,
     force: Annotated[bool, Parameter(help="Replace files that differ.")] = False,
 ) -> None:
     """Write three Grafana dashboards and the Prometheus alert rules. This needs no running node.
@@ -53,6 +56,10 @@ def export(
         if not re.fullmatch(r'https?://[^\s"\\{}#]+', runbook_url):
             raise UsageError(f"--runbook-url {runbook_url!r}: give an http or https URL without a fragment")
         alerts = re.sub(r'( +)runbook: ".*(#\w+)"', rf'\g<0>\n\1runbook_url: "{runbook_url}\2"', alerts)
+    for name in removed_namespace or ():
+        if not re.fullmatch(r"[a-z0-9-]+", name):
+            raise UsageError(f"--removed-namespace {name!r}: use lowercase letters, digits and -")
+        alerts = alerts.replace('namespace!=""', f'namespace!="",namespace!="{name}"')
     texts[directory / ALERTS] = alerts.replace('job="trimaran"', f'job="{job}"')
     try:
         for path, text in texts.items():

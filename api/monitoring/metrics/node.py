@@ -67,7 +67,7 @@ def _backup(scrape: Scrape) -> Iterator[Metric]:
         "Unix time of the newest backup. Without one, it is 0 if backups are scheduled, and otherwise absent.",
     )
     interval = gauges("trimaran_backup_interval_seconds", "Interval of the backups. Absent if none are scheduled.")
-    if (backup := scrape.problems.backup_status.backup) is not None:
+    if (backup := scrape.problems.backup_status.backup) is not None and not backup.is_declined:
         # With 0, unlike without a sample, every rule on the age of the last backup fires.
         taken.add_metric([], (backup.taken_ms or 0) / 1000)
         if backup.every_ms:

@@ -43,8 +43,8 @@ async def get_backup_status(request: web.Request) -> web.Response:
 
 
 async def forget_backups(request: web.Request) -> web.Response:
-    """Stop expecting backups, which clears the problem backup-overdue. No stored backup is deleted."""
-    await submit(request, ForgetBackups(), keyed=False)
+    """Stop expecting backups, which clears the problems backup-overdue and no-backups. No backup is deleted."""
+    await submit(request, ForgetBackups(declines=True), keyed=False)
     return web.Response(status=204, headers={"Server": SERVER})
 
 

@@ -25,9 +25,10 @@ from trimaran.api.http.request import respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import Queues, visible_queues
-from trimaran.api.native.problems.backups import backup_problems, read_backup_status
+from trimaran.api.native.problems.backups import backup_problems, missing_backups, needs_backups, read_backup_status
 from trimaran.api.native.problems.descriptions import backlog
 from trimaran.api.native.problems.push import allow_list_problems, target_problems, visible_targets
+from trimaran.api.native.problems.quotas import quota_problems
 from trimaran.api.native.problems.stuck import StuckWork, has_old_backlog, visible_stuck_work
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import Route, Section
@@ -260,6 +261,7 @@ async def find_problems(request: web.Request, limit: int) -> Problems:
         stuck = await visible_stuck_work(request, now_ms)
         backup_status = await read_backup_status(request)
         targets = await visible_targets(request)
+        full_quotas = await quota_problems(request, queues)
         signing_problems = await request.config_dict[CONTEXT].signing_keys.problems()
     except ClusterError as error:
         return without_queues(request.config_dict[CLIENT], error)
@@ -270,6 +272,9 @@ async def find_problems(request: web.Request, limit: int) -> Problems:
     problems.queues = queues
     problems.stuck = stuck
     problems.backup_status = backup_status
+    problems.add(full_quotas)
+    if needs_backups(request, queues):
+        problems.add(list(missing_backups(backup_status, now_ms)))
     problems.add(list(_missing_encryption(request.config_dict[CLIENT], queues.expecting_encryption)))
     problems.add(list(_unenforced_policies(queues.expecting_denial)))
     problems.add(list(allow_list_problems(request.config_dict[CLIENT], has_targets=bool(targets))))

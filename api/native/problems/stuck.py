@@ -39,16 +39,18 @@ from trimaran.storage.operations.stuck import (
 from trimaran.storage.records.queues import Losses
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import QUEUES, SCHEDULES, TOPICS
-from trimaran.storage.settings import DAY_MS, WARNING_AGE_MS
+from trimaran.storage.settings import REPLY_TAG, WARNING_AGE_MS
 from trimaran.storage.work import losses
 
 FAILURES_MIN = 10
 """The number of failed deliveries from which a message is reported, in a queue without `attempts_max`."""
 FAILURES_WITH_LIMIT_MIN = 100
 """The same for a queue with `attempts_max`. Its owner expects retries, and is alerted when they run out."""
-_CELERY_REPLIES = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")
-"""Matches the UUID that ends the name of a Celery reply queue. Celery creates these queues for its `rpc://` result
-backend. Such a queue is deleted only after it has been unused for Celery's `result_expires`, which may be many days.
+_KOMBU_REPLIES = re.compile(
+    r"(^|[-._])([0-9a-f]{8}-[0-9a-f]{4}-[35][0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}$|celeryev[._]|amq[._]gen-|pidbox\b)"
+)
+"""Matches the names that Celery and kombu choose for queues of results, events and commands. The library of release
+0.6 creates these queues without `REPLY_TAG`. The name of a result queue is a UUID of version 3 or 5, not a random one.
 """
 QUEUES_PER_QUERY = 50
 WAIT_S = 2.0
@@ -164,18 +166,11 @@ def has_old_backlog(queue: QueueInfo, now_ms: int) -> bool:
 
 
 def _holds_replies(queue: QueueInfo) -> bool:
-    """Whether a queue seems to hold replies or events, rather than work.
-
-    A client may never read its replies, so old messages are normal in such a queue.
-
-    Only a queue that is deleted automatically when unused (`delete_unused_after_ms`) can count as a reply queue. In
-    addition, either that setting must be at most a day, or the queue must be named like a Celery reply queue. A queue
-    that sets `age_warning_ms` or `lease_warning_ms` never counts as a reply queue.
-    """
+    """Whether a queue is declared to hold replies, which a client may never read. Its own limits take precedence."""
     settings = queue.settings
-    if not settings.delete_unused_after_ms or settings.age_warning_ms or settings.lease_warning_ms:
+    if settings.age_warning_ms or settings.lease_warning_ms:
         return False
-    return settings.delete_unused_after_ms <= DAY_MS or _CELERY_REPLIES.search(queue.queue) is not None
+    return REPLY_TAG in settings.tags or bool(settings.delete_unused_after_ms and _KOMBU_REPLIES.search(queue.queue))
 
 
 def _most_overdue(queue: QueueInfo, oldest: Sequence[StuckMessage], now_ms: int) -> StuckMessage | None:
@@ -218,15 +213,9 @@ def _keeps_losing(queue: QueueInfo, series: Losses, now_ms: int) -> bool:
 
 
 def _may_report_losses(queue: QueueInfo) -> bool:
-    """Whether a queue has ever lost messages, and its settings allow these losses to be reported.
-
-    A queue that is deleted automatically when unused usually holds replies, which clients may never read. The losses of
-    such a queue are reported only if the queue sets `age_warning_ms`.
-    """
-    settings = queue.settings
+    """Whether a queue has ever lost messages, and its settings allow these losses to be reported."""
     has_losses = queue.counts.expired + queue.counts.dropped > 0
-    is_exempt = settings.delete_unused_after_ms > 0 and not settings.age_warning_ms
-    return has_losses and settings.loss_warning and not is_exempt
+    return has_losses and queue.settings.loss_warning and not _holds_replies(queue)
 
 
 def _failures_min(queue: QueueInfo) -> int:
@@ -302,7 +291,7 @@ def _may_be_stuck(queue: QueueInfo) -> bool:
     """
     if queue.leased or _may_report_losses(queue):
         return True
-    if queue.settings.fifo and queue.ready and queue.delayed:
-        return True
+    if queue.delayed and (queue.counts.delivered or (queue.settings.fifo and queue.ready)):
+        return True  # a delayed message may be a task library's retry, or may block a FIFO group
     has_had_returns = queue.counts.delivered > queue.counts.acked
-    return has_had_returns and queue.ready + queue.delayed > 0
+    return has_had_returns and queue.ready > 0

@@ -246,3 +246,24 @@ async def test_may_stop_allows_the_restart_that_raises_the_limit(router: Offline
         router.report(name)
     router.report("n2.1.1", **full(None))
     assert reasons("n3"), "sends would begin to fail"
+
+
+@pytest.mark.parametrize(
+    ("used", "free", "size_limit", "part"),
+    [
+        (95_000, 5000, 100_000, "store"),
+        (95_000, 5000, None, "disk"),
+        (10, 1500, None, "disk"),
+        (80_000, 20_000, 100_000, ""),
+        (500, 1500, 2000, ""),
+        (10, 5000, None, ""),
+    ],
+)
+async def test_nearly_full_store_is_a_warning(
+    router: OfflineRouter, used: int, free: int, size_limit: int | None, part: str
+) -> None:
+    space = ClusterDiskSpace(1000)
+    space.measured(free, 0.0, size_limit, used)
+    router.report("n2", is_nearly_full=space.is_nearly_full, is_at_size_limit=size_limit is not None)
+    warnings = [each.what for each in router.problems() if each.severity == "warning"]
+    assert warnings == ([f"The {part} of n2 is nearly full"] if part else [])

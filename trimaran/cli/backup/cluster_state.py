@@ -84,9 +84,9 @@ def _has_expired(queue: QueueOut, restored_to: datetime, now: datetime) -> bool:
 
 @runner
 def forget_backups(client: Client) -> Result:
-    """Stop expecting backups, after they were turned off on purpose. No stored backup is deleted.
+    """Stop expecting backups, because this cluster needs none. No stored backup is deleted.
 
-    This clears the problem backup-overdue and its alert.
+    This clears the problems backup-overdue and no-backups, and their alerts.
 
     ```
     trimaran cluster forget-backups
