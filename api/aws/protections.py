@@ -8,7 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from aiohttp import web
+
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.aws.policies import has_deny
+from trimaran.api.gateway.context import CLIENT
+from trimaran.api.http.problem import invalid
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.encryption import Encryption
 
@@ -29,3 +34,12 @@ def missing_protection(
                 "The storage is not encrypted. Give every node a --storage-key, or omit the attribute.",
             )
     return None
+
+
+def require_protection(
+    request: web.Request, field: str, attributes: Mapping[str, str], stored: Mapping[str, str]
+) -> None:
+    """Raise `Problem` if a native request with an access key has such an attribute in `field`."""
+    found = missing_protection(request.config_dict[CLIENT], attributes, stored)
+    if found is not None and request[GRANT].key is not None:
+        raise invalid(f"$.{field}.{found[0]}", "it would have no effect", found[1])

@@ -10,6 +10,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
+from trimaran.api.aws.protections import require_protection
 from trimaran.api.aws.sqs.native_settings import attribute_problems
 from trimaran.api.gateway.submit import query, router_of, submit
 from trimaran.api.http.fields import Count, Time, describe, ref
@@ -184,6 +185,7 @@ async def read_put(request: web.Request, name: str) -> tuple[dict[str, Any], Que
     old = await look_up(request, name, GetQueue(name))
     settings = await with_defaults(request, name, given, old)
     check_settings(name, settings, None if old is None else old.settings)
+    require_protection(request, "sqs", settings.sqs, {} if old is None else old.settings.sqs)
     return given, settings, old
 
 
@@ -227,6 +229,7 @@ async def _change_settings(
         differing = {field: value for field, value in expected.items() if value != getattr(info.settings, field)}
         settings = msgspec.structs.replace(info.settings, **differing | given)
         check_settings(name, settings, info.settings)
+        require_protection(request, "sqs", settings.sqs, info.settings.sqs)
         # Submit the change even if the settings already differ from the expected ones. The request may be a retry,
         # which only the rules can recognise by its Idempotency-Key.
         before = msgspec.structs.replace(info.settings, **expected)

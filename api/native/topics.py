@@ -11,6 +11,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.aws.native_labels import apply_labels, checked_labels
+from trimaran.api.aws.protections import require_protection
 from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, QueueName, RoutingKey, Time, describe
 from trimaran.api.http.problem import SERVER, Problem, invalid, refused
@@ -176,7 +177,8 @@ async def read_topic(request: web.Request, *, is_check: bool = False) -> tuple[P
     """Read a request that creates a topic. Return its operation, and warnings about its labels. Raises `Problem`."""
     topic = queue_name(request, "topic")
     params = await read(request, TopicIn)
-    old = await look_up(request, topic, GetTopic(topic), TOPICS) if topic.endswith(FIFO_SUFFIX) else None
+    needs_old = params.labels or topic.endswith(FIFO_SUFFIX)
+    old = await look_up(request, topic, GetTopic(topic), TOPICS) if needs_old else None
     fifo = fifo_of(topic, None if params.fifo is UNSET else params.fifo, None if old is None else old.fifo)
     labels = dict(params.labels)
     if params.dedup_scope is not UNSET:
@@ -184,6 +186,7 @@ async def read_topic(request: web.Request, *, is_check: bool = False) -> tuple[P
             raise invalid("$.dedup_scope", "only a fifo topic deduplicates", "Set fifo as well, or omit dedup_scope.")
         labels[SCOPE_LABEL] = GROUP_SCOPE if params.dedup_scope == "group" else ""
     labels, problems = checked_labels(labels, fifo=fifo, is_check=is_check)
+    require_protection(request, "labels", labels, {} if old is None else old.labels)
     return PutTopic(topic, fifo, labels, by_program=is_from_program(request)), problems
 
 

@@ -257,7 +257,7 @@ def decode_access(record: bytes | memoryview) -> AccessSummary:
     return found if found.all_revoked else AccessSummary(found.keys, found.admins, found.changed_index)
 
 
-def decode_extended_access_key(record: bytes) -> EditedAccessKey:
+def decode_extended_access_key(record: bytes | memoryview) -> EditedAccessKey:
     """Decode an access key of any form, with all fields that an edit needs."""
     key = _decode_salted_access_key(record)
     return key if key.salts else EditedAccessKey(*msgspec.structs.astuple(key)[:-1])

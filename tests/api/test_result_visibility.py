@@ -101,3 +101,30 @@ async def test_workflow_result_is_for_the_sender_and_for_readers(node):
     for key in (SENDER, VIEWER):
         assert (await ask(node, "GET", f"{path}/result", **key))["items"] == [{"result": "private"}]
     assert (await ask(node, "GET", f"{path}/result", **OTHER)).status == 403
+
+
+@pytest.mark.parametrize("allows_failures", [False, True])
+async def test_text_of_a_failed_step_is_for_the_sender_and_for_readers(node, allows_failures):
+    add_keys(node)
+    path = f"{JOBS}/workflows/w"
+    nodes = [{"group": 1, "allow_failures": allows_failures}, {"message": {"body": "x"}}]
+    assert (await ask(node, "POST", path, {"nodes": nodes}, **SENDER)).status in (200, 201)
+    (step,) = await receive(node)
+    nack = {"receipts": [step["receipt"]], "reason": "KeyError: private", "give_up": True}
+    await ask(node, "POST", f"{JOBS}/nack", nack, **ADMIN)
+    node.client.pass_time(1000)
+    for key, reason in ((SENDER, "KeyError: private"), (VIEWER, "KeyError: private"), (OTHER, "KeyError")):
+        if allows_failures:
+            failure = (await ask(node, "GET", f"{path}/result", **key))["items"][1]["failure"]
+        else:
+            (failure,) = (await ask(node, "GET", path, **key))["failures"]
+        assert failure["reason"] == reason
+
+
+async def test_filter_of_a_redrive_is_for_readers(node):
+    add_keys(node)
+    wanted = {"dead": {"reason": ["private"]}}
+    await ask(node, "POST", "/v1/queues/dead/redrive", {"filter": wanted}, **ADMIN)
+    assert (await ask(node, "GET", "/v1/queues/dead/redrive/1", **VIEWER))["filter"] == wanted
+    with pytest.raises(KeyError):
+        (await ask(node, "GET", "/v1/queues/dead/redrive/1", **OTHER))["filter"]

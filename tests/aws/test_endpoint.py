@@ -24,7 +24,7 @@ from botocore.credentials import Credentials
 from yarl import URL
 
 from tests.api.fake_client import Gateway, gateway, unknown
-from tests.api.keys import keyed_gateway, make_key
+from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask
 from tests.aws.callers import KEY_ID, SECRET, Caller, RefusedError, refused
 from trimaran.api.access.checks import is_local
@@ -574,3 +574,9 @@ async def test_protection_that_is_not_provided_is_refused_once_a_key_exists(name
             arn = (await sns("CreateTopic", Name="news", Attributes={name: harmless}))["TopicArn"]
             change = {"TopicArn": arn, "AttributeName": name, "AttributeValue": value}
             assert (await refused(sns, "SetTopicAttributes", **change))[0] == 400
+        admin = {"Authorization": basic(KEY_ID, SECRET)}
+        for path, field in (("queues/new", "sqs"), ("topics/new", "labels")):
+            if (field, name) != ("labels", "SqsManagedSseEnabled"):
+                for text, is_accepted in ((value, False), (harmless, True)):
+                    async with node.http.put(f"/v1/{path}", json={field: {name: text}}, headers=admin) as response:
+                        assert response.ok == is_accepted, await response.text()
