@@ -44,6 +44,7 @@ from trimaran.api.monitoring.metrics import routes as metrics
 from trimaran.api.native.overview.flow import HISTORY
 from trimaran.api.native.overview.flow_history import FlowHistory
 from trimaran.api.native.overview.queue_table import TABLES, Cached, QueueTables
+from trimaran.api.native.problems.interruptions import INTERRUPTIONS
 from trimaran.api.native.problems.push import TARGETS
 from trimaran.api.native.problems.stuck import STUCK, stuck_cache
 from trimaran.api.openapi.document import DESCRIPTION, document
@@ -56,6 +57,7 @@ from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.rollout import StartupGate
 from trimaran.cluster.network.sockets import listening_hosts
 from trimaran.cluster.runtime.process import forever
+from trimaran.storage.operations.authorities import Interruption
 from trimaran.storage.operations.push.queries import PushTargetInfo
 
 
@@ -96,6 +98,7 @@ def application(
     )
     app.on_cleanup.append(lambda _: sender.close())
     app[endpoint.SUBSCRIPTION_NAMES] = SubscriptionNames(client)
+    app[INTERRUPTIONS] = Cached(list[Interruption]())
     app[TARGETS] = Cached(list[PushTargetInfo]())
     app[TABLES] = QueueTables()
     app[STUCK] = stuck_cache()

@@ -13,6 +13,7 @@ from trimaran.api.http.unknown_input import RouteInput
 from trimaran.api.monitoring import health
 from trimaran.api.monitoring.metrics import routes as metrics
 from trimaran.api.native import (
+    adoptions,
     checks,
     owners,
     push,
@@ -88,6 +89,7 @@ ROUTES: tuple[DocumentedRoute, ...] = (
     *quotas.ROUTES,
     *checks.ROUTES,
     *owners.ROUTES,
+    *adoptions.ROUTES,
     *audit.ROUTES,
     *map(_after_connecting, report.ROUTES),
     *search.ROUTES,

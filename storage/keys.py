@@ -36,6 +36,12 @@ EARLIER_TOPIC_IDS = b"Ve"
 ORIGINS = b"Vo"
 OWNERS = b"Vw"
 SIGN_OUTS = b"Vx"
+KEY_RIGHTS = b"VA"
+AUTHORITIES = b"VAr"
+CREATORS = b"VAc"
+SUCCESSORS = b"VAs"
+KEY_COPIES = b"VAk"
+KEY_COPIES_VERSION = b"VAv"
 SIGNING_KEY = b"S"
 SEALED_SIGNING_KEYS = b"Ss"
 LINKS = b"J"
@@ -168,6 +174,26 @@ def push_target_key(name: str) -> bytes:
 def resource_owner_key(resource: str) -> bytes:
     """Key of the record of a resource's owner."""
     return OWNERS + resource.encode()
+
+
+def authority_key(resource: str) -> bytes:
+    """Key of the record of the access keys on whose rights a resource runs."""
+    return AUTHORITIES + resource.encode()
+
+
+def creator_key(queue: str) -> bytes:
+    """Key of the record of the access key that has created a queue."""
+    return CREATORS + queue.encode()
+
+
+def successor_key(key_id: str) -> bytes:
+    """Key of the id of an access key's successor."""
+    return SUCCESSORS + key_id.encode()
+
+
+def key_copy_key(key_id: str) -> bytes:
+    """Key of a data shard's copy of an access key's grants."""
+    return KEY_COPIES + key_id.encode()
 
 
 def queue_key(number: int) -> bytes:

@@ -129,6 +129,8 @@ SIGN_OUTS_LEVEL = 13
 """Console sessions that were ended by signing out are recorded (`storage.rules.sign_outs`)."""
 TRUST_SALTS_LEVEL = 13
 """A trust that is added to a key admits no earlier temporary key (`storage.records.clients.SaltedAccessKey`)."""
+AUTHORITIES_LEVEL = 13
+"""A resource records the access keys on whose rights it runs, and stops without them (`storage.authorities`)."""
 
 UNLIMITED_RETENTION_LEVEL = 13
 """A `retention_ms` of 0 keeps messages until they are acked. It is the default (`storage.settings`)."""

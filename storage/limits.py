@@ -480,6 +480,8 @@ MESSAGE_OVERHEAD_BYTES = 800
 and properties. The value approximates the storage overhead of a message that has a key or belongs to a group.
 """
 
+SPONSORS_MAX = 8
+"""Access keys on whose rights one subscription, schedule or push target runs."""
 ACCESS_KEYS_MAX = 1000
 """Maximum access keys in a cluster. Every gateway caches all of them, and refetches all when one changes."""
 

@@ -33,6 +33,7 @@ import msgspec
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
 from trimaran.storage.levels import SENDERS_LEVEL, STORED_REFUSALS_LEVEL
+from trimaran.storage.operations.authorities import AuthorityOperation, CopyKeyRights
 from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey
 from trimaran.storage.operations.backup import ForgetBackups, MarkRestored, RecordBackup, ResumeCluster
 from trimaran.storage.operations.bulk import ChangeInBulk
@@ -88,6 +89,7 @@ from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.operations.workflows.commands import CancelWorkflow, CompleteStep, UploadWorkflow
 from trimaran.storage.rules import (
     access_keys,
+    authorities,
     backup,
     idempotency,
     key_record,
@@ -280,6 +282,8 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
             return key_record.apply(work, operation)
         case PutShardMap() | BeginSplit() | Fence() | EndSplit() | CleanUpSplit() | CopyQuotas():
             return splits.apply(work, operation)
+        case CopyKeyRights():
+            return authorities.apply(work, operation)
         case Forget():
             return Refused(MALFORMED)  # `Forget` needs a session
         case _:
@@ -318,6 +322,8 @@ def _dispatch_management(work: UnitOfWork, operation: Management) -> Outcome:
         return set_owner(work, operation)
     if isinstance(operation, SignOut):
         return sign_out(work, operation)
+    if isinstance(operation, AuthorityOperation):
+        return authorities.apply(work, operation)
     return access_keys.apply(work, operation)
 
 

@@ -16,6 +16,7 @@ from trimaran.api.access.sealing import SealError, SealFile, push_subject
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.access_keys import AccessKeyEdited
+from trimaran.storage.operations.authorities import Adopted
 from trimaran.storage.operations.backup import ForgetBackups, GetBackupStatus, ResumeCluster
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Operation, Outcome, OutcomeT
@@ -54,7 +55,7 @@ def has_changed(operation: Operation, outcome: Outcome, *, was_redundant: bool) 
     match outcome:
         case Refused():
             return False
-        case QueuePut() | TopicPut() | SchedulePut() | RegistrationPut():
+        case QueuePut() | TopicPut() | SchedulePut() | RegistrationPut() | Adopted():
             return outcome.changed
         # Ignore `was_redundant` here. If this request is a retry, its first attempt may have created the quota. The
         # read before the retry then found the quota already in place, although this request created it.

@@ -26,6 +26,7 @@ DECLARING_ROUTES = {
     ("PUT", "/v1/topics/{topic}"): Right.LOOK,
     ("PUT", "/v1/topics/{topic}/subscriptions/{subscription}"): Right.LOOK,
     ("PUT", "/v1/schedules/{schedule}"): Right.READ_SCHEDULES,
+    ("PUT", "/v1/adoptions/{resource}"): Right.LOOK,
     ("PUT", "/v1/producers/{producer}"): Right.LOOK,
     ("PUT", "/v1/consumers/{consumer}"): Right.LOOK,
 }

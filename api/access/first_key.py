@@ -16,9 +16,6 @@ from trimaran.api.input.container import in_container
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.diagnosis.problems import notice
-from trimaran.cluster.network.wire import Notice
-from trimaran.cluster.problems.catalogue import advise
 from trimaran.storage import records
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.refusals import ACCESS_KEY_EXISTS, Refused
@@ -43,14 +40,13 @@ def keyless_callers() -> str:
 
 def keyless_remedy() -> str:
     """Say how a cluster gets its first access key."""
-    return advise("authentication-off", in_container=in_container(), variable=VARIABLE).remedy
-
-
-def keyless_notices(key_set: KeySet) -> list[Notice]:
-    """Return a notice if authentication is off because the cluster's last access key was revoked."""
-    what = "Authentication is off, because the last access key was revoked: local programs have full access"
-    is_off = key_set.all_revoked and not key_set.keys
-    return [notice("authentication-off", what, in_container=in_container(), variable=VARIABLE)] if is_off else []
+    command = "`trimaran keys create --role admin`"
+    if in_container():
+        return (
+            f"Start the container with the variable {VARIABLE}=ID:SECRET (for Trimaran's Compose file, export "
+            f"TRIMARAN_KEY), or run {command} in it, with docker exec or kubectl exec."
+        )
+    return f"Create the first key on a node's own machine: {command}."
 
 
 class FirstKeyCache(KeyCache):
@@ -95,21 +91,6 @@ class FirstKeyCache(KeyCache):
     def explain_refusal(self, key_id: str, secret: bytes) -> str:
         is_first = hmac.compare_digest(secret, self._first.secret.encode()) and key_id == self._first.id
         return UNUSED if is_first else super().explain_refusal(key_id, secret)
-
-    def restored_id(self) -> str:
-        """Return the id of the access key that this node would create again if all access keys were revoked.
-
-        That key is the "first key" in this node's configuration. Revoking it would be useless, because the key would
-        come back with the same secret.
-
-        Return an empty string if the cluster stores that key with a secret other than the configured secret. In that
-        case, revoking the key is effective, because the stored secret does not come back.
-        """
-        stored = self._key_set.keys.get(self._first.id)
-        with suppress(SealError):
-            if stored is not None and self.unseal(stored) != self._first.secret:
-                return ""
-        return self._first.id
 
     async def _create(self) -> None:
         # This read is linearizable. A report of the leader could be outdated, and so bring back a revoked key.

@@ -19,7 +19,7 @@ from trimaran.api.access.sealing import SealError, SealFile, sealed_with
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage import records
-from trimaran.storage.operations.access_keys import AccessKeyList, EmptiedAccessKeyList, ListAccessKeys
+from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
@@ -56,7 +56,6 @@ class KeySet(NamedTuple):
     error: ClusterError | None = None
     throttle: Throttle | None = None
     is_stored: bool = True
-    all_revoked: bool = False
 
     def updated(self, key: AccessKey) -> AccessKey | None:
         """Return a copy of a previously authenticated key, with the grants that the key has now.
@@ -198,10 +197,6 @@ class KeyCache:
         """Return the message for a caller whose id and secret match no access key."""
         return "There is no such access key, or the secret is wrong."
 
-    def restored_id(self) -> str:
-        """Return the id of the access key that this node would create again if all keys were revoked; empty if none."""
-        return ""
-
     def note_of(self, key_id: str) -> str:
         """Return the note of a cached key; empty if the key is unknown."""
         key = self._key_set.keys.get(key_id)
@@ -280,8 +275,7 @@ class KeyCache:
         self.seal_file.stored_ids = frozenset(sealed_with(key.sealed) for key in found.keys)
         limiting = [quota for quota in found.quotas if quota.requests_per_s]
         throttle = Throttle(limiting, lambda: max(1, len(self._client.status().nodes))) if limiting else None
-        all_revoked = isinstance(found, EmptiedAccessKeyList)
-        return KeySet({key.id: key for key in found.keys}, found.changed_index, None, throttle, all_revoked=all_revoked)
+        return KeySet({key.id: key for key in found.keys}, found.changed_index, None, throttle)
 
 
 def consume_exception(task: asyncio.Task[None]) -> None:

@@ -147,7 +147,7 @@ def _no_dedup_id(_: Refused) -> AwsError:
 
 _ACCESS_KEY_REFUSALS = (
     *(refusals.ACCESS_KEY_NOT_FOUND, refusals.ACCESS_KEY_EXISTS, refusals.ACCESS_KEY_LIMIT),
-    *(refusals.FIRST_ADMIN, refusals.LAST_ADMIN),
+    *(refusals.FIRST_ADMIN, refusals.LAST_ADMIN, refusals.RIGHT_ENDED, refusals.ADOPTION_FORBIDDEN),
     *(refusals.ACCESS_KEY_CHANGED, refusals.ACCESS_KEY_FIXED, refusals.ADMIN_NEEDED),
 )
 _NON_SQS_REFUSALS = (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TypeVar
 from urllib.parse import quote
@@ -15,8 +15,8 @@ from trimaran.api.console.access import set_session_cookie
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.input.grants import join_grants, read_grant, read_trust, split_grants, trust_text
-from trimaran.api.input.key_descriptions import ROLES, WITHOUT_KEYS, describe_key, trust_warnings
-from trimaran.api.responses import CreatedKeyOut, EditedKeyOut, GrantOut, KeyOut, KeysOut
+from trimaran.api.input.key_descriptions import ROLES, describe_key, trust_warnings
+from trimaran.api.responses import CreatedKeyOut, EditedKeyOut, GrantOut, KeyOut, KeysOut, RevokedKeyOut
 from trimaran.storage.records import KeyGrant
 from trimaran.storage.roles import ADMIN, ALL_QUEUES, matches, split_kind
 
@@ -26,7 +26,7 @@ _PATTERN_PATH = re.compile(r"\$\.grants\[(\d+)\]\.queues(?:\[(\d+)\])?")
 _T = TypeVar("_T")
 
 
-async def show(visit: Visit) -> web.Response:
+async def show(visit: Visit, warnings: Sequence[str] = ()) -> web.Response:
     """List all keys, or those whose id, note or trust contains the search text, or whose patterns match it."""
     found = await visit.get_from_leader("/v1/keys", returns=KeysOut)
     text = visit.request.query.get("for", "").strip()
@@ -34,17 +34,17 @@ async def show(visit: Visit) -> web.Response:
         return await visit.render("keys.html", keys=None)
     keys = sorted((key for key in found["keys"] if _matches(key, text)), key=lambda key: key["created"], reverse=True)
     admins = [key["id"] for key in found["keys"] if ADMIN in key["roles"] and not key["trusts"]]
-    last_admin = admins[0] if len(admins) == 1 < len(found["keys"]) else ""
+    last_admin = admins[0] if len(admins) == 1 else ""
     return await visit.render(
         "keys.html",
         keys=keys[:SHOWN_MAX],
         last_admin=last_admin,
+        warnings=warnings,
         silent=found["silent"],
         found=len(keys),
         text=text,
         roles=ROLES,
         trust_text=trust_text,
-        without_keys=WITHOUT_KEYS if len(found["keys"]) == 1 else "",
     )
 
 
@@ -58,7 +58,10 @@ async def post(visit: Visit) -> web.Response:
     """Revoke a key, or create one and show its secret, unless it has a trust."""
     form = visit.form
     if form.get("do") == "revoke":
-        await visit.call("DELETE", f"/v1/keys/{quote(form.get('id') or '-', safe='')}")
+        key_id = form.get("id") or "-"
+        revoked = await visit.call("DELETE", f"/v1/keys/{quote(key_id, safe='')}", returns=RevokedKeyOut)
+        if revoked and visit.key is not None and visit.key.id != key_id:
+            return await show(visit, revoked["warnings"])
         return visit.redirect("/console/access", "revoked")
     roles = [role for role in ROLES if form.get(role)]
     queues = _split_patterns(form.get("queues", "")) or ([ALL_QUEUES] if ADMIN in roles else [])

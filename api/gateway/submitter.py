@@ -12,7 +12,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, get_args
 
 import msgspec
 from aiohttp import web
@@ -28,21 +28,27 @@ from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation, reserv
 from trimaran.api.http.request import SETTINGS
 from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.client.shards.quota_copies import copy_version
 from trimaran.cluster.network.wire import ClientProcess
+from trimaran.storage.levels import AUTHORITIES_LEVEL
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey
+from trimaran.storage.operations.authorities import Adopt
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import Keyed, Operation, OutcomeT
+from trimaran.storage.operations.entry import ClientOperation, Keyed, Operation, OutcomeT
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.schedules import PutSchedule
 from trimaran.storage.operations.send import Send, SendKey
 from trimaran.storage.operations.settle import Extend
 from trimaran.storage.operations.topics import PutSubscription
 from trimaran.storage.operations.waiting import wait_ms_of, with_wait
+from trimaran.storage.records.authorities import Actor
 from trimaran.storage.rights import Need, Right
 
 _KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
+_WITH_ACTOR = frozenset(each for each in get_args(ClientOperation) if "actor" in each.__struct_fields__)
 _O = TypeVar("_O", bound=Operation)
 
 
@@ -103,7 +109,29 @@ class Submitter:
             raise self._errors.forbidden(grant, need)
         if (excess := grant.excess(operation)) is not None:
             raise self._errors.too_many(excess)
-        return grant.bound(operation)
+        return grant.bound(self._with_actor(operation) if type(operation) in _WITH_ACTOR else operation)
+
+    def _with_actor(self, operation: _O) -> _O:
+        """Name the key on whose rights the operation's resource will run, if the resource's shard can record it."""
+        client = self.client
+        key = self._grant.key
+        if key is None or client.level_for(operation.resource_names[0]) < AUTHORITIES_LEVEL:
+            return operation
+        index = max(self._grant.access_index or 0, client.shard_0.access_index() or 0)
+        actor = Actor(key.id, copy_version(client.recovery_count(0), index), key.grants)
+        return msgspec.structs.replace(operation, actor=actor)
+
+    async def _adopt(self, reservation: Reservation, put: Operation) -> None:
+        """Let a resource that the client has only declared run on its key too, if the key has the rights for that."""
+        if isinstance(put, PutSubscription):
+            resource, needs = f"subscription:{put.topic}:{put.name}", put.required_rights()
+        elif isinstance(put, PutSchedule):
+            resource, needs = f"schedule:{put.schedule}", [put.right_to_send]
+        else:
+            return
+        adopt = self._with_actor(Adopt(resource))
+        if adopt.actor is not None and all(map(self._grant.allows, needs)):
+            await self._execute(reservation, adopt, b"", None, None)
 
     def with_keys(self, send: Send, places: list[tuple[int, int]], keys: list[IdempotencyKey]) -> Send | None:
         """Add the idempotency keys of the requests in a combined send, given the position and count of their messages.
@@ -184,6 +212,7 @@ class Submitter:
             outcome = None if isinstance(found, Refused) else declaration.outcome(put, found)
         if outcome is None:
             raise self._grant.error or self._errors.forbidden(self._grant, missing)
+        await self._adopt(reservation, put)
         if audited is not None:
             note_no_change(audited)
         if isinstance(outcome, Refused) and as_error is not None:

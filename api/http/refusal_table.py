@@ -97,8 +97,18 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     ),
     refusals.LAST_ADMIN: (
         409,
-        "Cannot revoke the last admin key while other keys exist",
-        "Create another admin key without a trust first, or revoke all other keys first.",
+        "Cannot revoke the last admin key",
+        "Create another admin key without a trust first: trimaran keys create --role admin.",
+    ),
+    refusals.RIGHT_ENDED: (
+        409,
+        "Stopped, because an access key lacks a right",
+        "trimaran doctor names the cause for a schedule. Start a redrive again, with a key that has the rights.",
+    ),
+    refusals.ADOPTION_FORBIDDEN: (
+        403,
+        "The access key lacks a right that this resource needs to run",
+        "Use a key that may send to its destination. A subscription needs subscriber too, and a push target manager.",
     ),
     refusals.QUEUE_FULL: (
         507,

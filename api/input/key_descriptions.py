@@ -37,10 +37,6 @@ here replaces the role's general description in `ROLES`.
 _KINDS_BY_ROLE = {"producer": (QUEUES, TOPICS), "consumer": (QUEUES,), "subscriber": (TOPICS,)}
 """The kinds of resource on which each of these roles has rights. Roles that are not listed have rights on all kinds."""
 REQUIRE_ALL = "To require several claims, write one trust as 'ISSUER[CLAIM=VALUE][CLAIM=VALUE]'."
-WITHOUT_KEYS = (
-    "programs on a node's own machine have full access, as do all others with --insecure-listen. If a node has a "
-    "configured first key, that key becomes valid instead, even if it was revoked."
-)
 
 
 def describe_key(grants: Sequence[GrantOut], trusts: Sequence[TrustOut]) -> Iterator[str]:

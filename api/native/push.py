@@ -241,7 +241,10 @@ async def _change(
         old = await _find(request, name)
         endpoint, settings = edit(old)
         try:
-            settings = replace(settings, endpoint=seal_endpoint(request.config_dict[CONTEXT].seal_file, name, endpoint))
+            # An unchanged endpoint keeps its bytes, by which the rules see that the target's other keys still apply.
+            if old is None or _open(request, old) != endpoint:
+                sealed = seal_endpoint(request.config_dict[CONTEXT].seal_file, name, endpoint)
+                settings = replace(settings, endpoint=sealed)
             operation = PutPushTarget(name, settings, old.version if old else 0, keeps_health, is_from_program(request))
             put = (await submit(request, operation)).outcome
         except SealError as error:

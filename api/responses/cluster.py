@@ -283,5 +283,9 @@ class EditedKeyOut(TypedDict):
     warnings: list[str]
 
 
+class RevokedKeyOut(TypedDict):
+    warnings: list[str]
+
+
 class RotationOut(TypedDict):
     certificate_path: str

@@ -512,6 +512,11 @@ class OwnersOut(TypedDict):
     owners: list[OwnerOut]
 
 
+class AdoptionOut(TypedDict):
+    resource: str
+    changed: bool
+
+
 class FoundMessageOut(TypedDict):
     queue: str
     message_id: int

@@ -25,6 +25,7 @@ from trimaran.cluster.client.merging import NO_BLOCK
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.shards.data_shard import DataShardClient
 from trimaran.cluster.client.shards.gathering import Gathering, RefusedError, all_of
+from trimaran.cluster.client.shards.key_copies import KeyCopier
 from trimaran.cluster.client.shards.quota_copies import QuotaCopier
 from trimaran.cluster.client.status import read_status
 from trimaran.cluster.diagnosis.diagnosis import Diagnosis
@@ -39,7 +40,9 @@ from trimaran.cluster.network.wire import LocalReadResponse, Report, SelfChecks
 from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.replica.shards.layout import Layout, socket_name
 from trimaran.cluster.runtime.process import forever
-from trimaran.storage.levels import LEVEL_SERVED
+from trimaran.storage.levels import AUTHORITIES_LEVEL, LEVEL_SERVED
+from trimaran.storage.operations.access_keys import AccessKeyOperation
+from trimaran.storage.operations.authorities import NameSuccessor
 from trimaran.storage.operations.backup import ResumeCluster
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Operation, Outcome, OutcomeT, is_query
@@ -133,6 +136,15 @@ class ShardRouter:
         """Return the level of the shard that serves a name, as its replicas report it."""
         client = self.client_of(self.routes.shard_of(name) if self.data_shards else 0)
         return max((report.level for report in client.reports().values()), default=LEVEL_SERVED)
+
+    @property
+    def shards_with_authorities(self) -> list[int]:
+        """The shards that hold resources, if their level lets them record access keys (`storage.authorities`)."""
+        return [
+            shard
+            for shard in self.data_shards or [0]
+            if any(report.level >= AUTHORITIES_LEVEL for report in self.client_of(shard).reports().values())
+        ]
 
     def date_ms_for(self, name: str) -> int | None:
         """Return the calendar time of the shard that serves a name, or None if its leader does not report it."""
@@ -370,14 +382,17 @@ class ShardRouter:
         """Submit an operation to shard 0, and pass its effect on to the data shards if they need it."""
         inner = operation.inner
         reply = await self.submit_to(0, operation, block, timeout_ms=timeout_ms)
-        if type(reply.outcome) is Refused or not inner.spans_shards:
+        changes_key = isinstance(inner, AccessKeyOperation | NameSuccessor)
+        if type(reply.outcome) is Refused or not (inner.spans_shards or changes_key):
             return reply
         # The leader reported every earlier map before it sent this reply, so reading the map finds all existing shards.
         # The controller updates the shards that later maps add.
         if self.is_map_outdated:
             with suppress(ClusterError):
                 await self.read_map(timeout_ms=SIDE_TIMEOUT_MS)
-        if isinstance(inner, PutQuota | DeleteQuota):
+        if changes_key:
+            await KeyCopier(self.ask_optional, self.recovery_count).copy(self.shards_with_authorities)
+        elif isinstance(inner, PutQuota | DeleteQuota):
             await QuotaCopier(self.ask_optional, self.recovery_count).copy(list(self.data_shards))
         else:
             await all_of(self.ask_optional(shard, inner) for shard in self.data_shards)

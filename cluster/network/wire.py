@@ -186,10 +186,7 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     exposed_files: list[str] = []
     """The node's secret files that other users can read or write."""
     first_key: str = ""
-    """The id of the admin key in the node's settings. The node creates this key if the cluster has no access keys.
-
-    The field is empty if the cluster already has a key with this id, but with another secret than the configured one.
-    """
+    """Unused. Nodes of the last release report their configured admin key here."""
     number: int = 0
     """A counter that rises with each run of the checks, so that a reader can wait for fresh results."""
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import SIDE_TIMEOUT_MS, ShardRouter
 from trimaran.cluster.client.shards.gathering import all_of
+from trimaran.cluster.client.shards.key_copies import KeyCopier
 from trimaran.cluster.client.shards.quota_copies import QuotaCopier
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.names import node_of
@@ -46,6 +47,7 @@ class Upkeep:
     def __init__(self, router: ShardRouter) -> None:
         self._router = router
         self._quotas = QuotaCopier(router.ask_optional, router.recovery_count)
+        self._keys = KeyCopier(router.ask_optional, router.recovery_count)
         self._registrations = RegistrationCopier(router)
         self._lost_changes = LostChanges(router)
         self._handover_s = time.monotonic()
@@ -61,6 +63,7 @@ class Upkeep:
                 self._quotas = QuotaCopier(router.ask_optional, router.recovery_count)
                 continue
             await self._lost_changes.repair()
+            await self._keys.copy(router.shards_with_authorities, router.shard_0.access_index())
             change = router.shard_map.change
             if change is None or change.phase == "copying":  # until the cleanup ends, both shards count the same names
                 await self._quotas.copy(list(router.data_shards), router.shard_0.access_index())

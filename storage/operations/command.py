@@ -6,8 +6,9 @@ from typing import Any, ClassVar, Generic, Self, TypeVar, cast
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN, SENDERS_LEVEL
+from trimaran.storage.levels import AUTHORITIES_LEVEL, LEVEL_MIN, SENDERS_LEVEL
 from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Traits
+from trimaran.storage.records.authorities import Actor
 from trimaran.storage.rights import Need, Right
 
 _OutcomeT_co = TypeVar("_OutcomeT_co", covariant=True)
@@ -39,6 +40,11 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
         A command records it with the messages that it adds. A query refuses the results of another sender's messages.
         """
         return ""
+
+    @property
+    def actor(self) -> Actor | None:
+        """The access key that submits an operation with a field of this name (`storage.authorities`)."""
+        return None
 
     def awaited_id(self, outcome: Any) -> int | None:
         """Return None if a query with the trait `waits` has its final outcome, or else the id that it waits for.
@@ -133,6 +139,8 @@ def level_of(operation: Returns[object]) -> int:
     replica of the last release would reject, or would apply while ignoring a field. Levels up to `LEVEL_SERVED` are
     declared only where a rule reads them to replay an old log.
     """
+    if operation.actor is not None:
+        return max(AUTHORITIES_LEVEL, operation.traits.level, operation.level_required_by_values)
     return max(operation.traits.level, operation.level_required_by_values)
 
 

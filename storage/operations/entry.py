@@ -32,6 +32,7 @@ import msgspec
 
 from trimaran.storage.limits import ACCESS_KEY_ID_MAX, fits
 from trimaran.storage.operations.access_keys import AccessKeyOperation, AccessKeyOutcome, AccessKeyQuery
+from trimaran.storage.operations.authorities import AuthorityOperation, AuthorityOutcome, AuthorityQuery, CopyKeyRights
 from trimaran.storage.operations.aws import (
     AddSigningKey,
     AwsState,
@@ -120,6 +121,7 @@ Management = (
     | RetryNow
     | ChangeInBulk
     | SetOwner
+    | AuthorityOperation
 )
 """Administrative operations, as opposed to those that send, receive and settle messages."""
 
@@ -198,6 +200,7 @@ Change = (
     | BackupOperation
     | KeyRecordOperation
     | ShardOperation
+    | CopyKeyRights
 )
 
 
@@ -226,6 +229,7 @@ Query = (
     | FindRetries
     | GetBoundary
     | ListOwners
+    | AuthorityQuery
 )
 AnyOperation = Change | Query
 """Every operation and query, as a union for decoding and for exhaustive matching."""
@@ -277,6 +281,7 @@ Outcome = (
     | PushTargetPut
     | PushQueryOutcome
     | OwnerList
+    | AuthorityOutcome
 )
 
 Operation = Returns[Outcome]

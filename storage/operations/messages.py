@@ -123,6 +123,8 @@ class GetSender(Returns["MessageSender"], frozen=True, tag=263):
 
     queue: str
     message_id: int
+    successor: str = ""
+    """A key that counts as the sender if it has succeeded the sender."""
 
 
 class AwaitCompletion(Returns["MessageStatus"], frozen=True, tag=56):

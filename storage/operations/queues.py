@@ -17,6 +17,7 @@ from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Counts
+from trimaran.storage.records.authorities import Actor
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QUEUE_NAME, QueueSettings, contradiction, level_required, malformed, out_of_range
 from trimaran.storage.subscription_queues import is_subscription_queue
@@ -47,6 +48,7 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
     """Whether a running program declares it (`storage.records.owners`)."""
     declared: list[str] = []
     """The settings that a program gives. They become its own even if they have these values already."""
+    actor: Actor | None = None
 
     @property
     def is_valid(self) -> bool:

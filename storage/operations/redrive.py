@@ -13,6 +13,7 @@ from trimaran.storage.limits import FILTER_BYTES_MAX, ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.traits import Scope, Traits, fixed_cost, leader_traits, management_traits
 from trimaran.storage.records import Redrive, RedriveFilter
+from trimaran.storage.records.authorities import Actor
 from trimaran.storage.records.tasks import Selection, SelectiveRedrive
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QUEUE_NAME, Rate, rate_out_of_range
@@ -46,6 +47,7 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
     selection: Selection = "all"
     as_of_ms: int | None = None
     """As in `SelectiveRedrive`. By default, it is the start of the task."""
+    actor: Actor | None = None
 
     @property
     def level_required_by_values(self) -> int:

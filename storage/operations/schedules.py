@@ -10,6 +10,7 @@ from trimaran.storage.operations.publish import Target
 from trimaran.storage.operations.traits import Scope, Traits, fixed_cost, leader_traits, management_traits
 from trimaran.storage.options import SCHEDULE_NAME, Plan
 from trimaran.storage.records import Schedule
+from trimaran.storage.records.authorities import Actor
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.roles import SCHEDULES, TOPICS
 
@@ -27,6 +28,7 @@ class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
     """True if an application declares this schedule in its code, and False if an operator sets the schedule. The value
     is recorded as the schedule's owner (`storage.records.owners`).
     """
+    actor: Actor | None = None
 
     @property
     def is_valid(self) -> bool:
@@ -38,8 +40,12 @@ class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
 
     def required_rights(self) -> list[Need]:
         """Also require the right to send to its queue or topic, because the cluster will send there."""
-        sends = Need(Right.SEND, self.plan.queue) if self.plan.queue else Need(Right.SEND, self.plan.topic, TOPICS)
-        return [Need(Right.MANAGE, self.schedule, SCHEDULES), sends]
+        return [Need(Right.MANAGE, self.schedule, SCHEDULES), self.right_to_send]
+
+    @property
+    def right_to_send(self) -> Need:
+        """The right on which the schedule runs."""
+        return Need(Right.SEND, self.plan.queue) if self.plan.queue else Need(Right.SEND, self.plan.topic, TOPICS)
 
 
 class DeleteSchedule(Command[Done], frozen=True, tag=21):
@@ -57,6 +63,7 @@ class PauseSchedule(Command["SchedulePut"], frozen=True, tag=31):
 
     schedule: str
     paused: bool
+    actor: Actor | None = None
 
 
 class FireSchedule(Command["ScheduleFired"], frozen=True, tag=22):

@@ -12,6 +12,7 @@ from trimaran.storage.limits import FILTER_BYTES_MAX, ROUTING_CHARACTERS_MAX, fi
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Routed
+from trimaran.storage.records.authorities import Actor
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.roles import TOPICS
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
@@ -78,6 +79,7 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
     """The queue of the subscription that it replaces must match one of these; if empty, any queue."""
     needs_queue: bool = False
     """Whether to refuse matching publishes while the queue is missing. It does not apply to a temporary queue."""
+    actor: Actor | None = None
 
     @property
     def level_required_by_values(self) -> int:

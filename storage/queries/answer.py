@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trimaran.storage.base.protocols import State
+from trimaran.storage.operations.authorities import AuthorityQuery
 from trimaran.storage.operations.aws import GetAwsState, ListSigningKeys
 from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 from trimaran.storage.operations.bulk import GetBoundary
@@ -26,6 +27,7 @@ from trimaran.storage.operations.topics import TopicQuery
 from trimaran.storage.operations.workflows.queries import WorkflowQuery
 from trimaran.storage.queries import (
     access_keys,
+    authorities,
     boundaries,
     messages,
     owners,
@@ -67,6 +69,8 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
         return boundaries.answer(state, query), b""
     if isinstance(query, ListOwners):
         return owners.answer(state, query), b""
+    if isinstance(query, AuthorityQuery):
+        return authorities.answer(state, query), b""
     if isinstance(query, StuckQuery):
         return stuck.answer(state, query), b""
     if isinstance(query, GetAwsState):

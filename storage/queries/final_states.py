@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trimaran.storage import keys, records
+from trimaran.storage.authorities import lineage
 from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import ID_END
 from trimaran.storage.lookup import find_message, find_queue, state_of
@@ -57,7 +58,7 @@ def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
         return Refused(MESSAGE_NOT_FOUND)
     found = find_message(state, queue, message_id)
     note = _find_note(state, queue, message_id)
-    if note is not None and is_foreign(note.sender, query.sender):
+    if note is not None and is_foreign(state, note.sender, query.sender):
         return Refused(RESULT_FORBIDDEN)
     text = None if note is None else note.text
     if found is None:
@@ -79,12 +80,16 @@ def sender_of(state: State, query: GetSender) -> MessageSender | Refused:
         final = _final_state(state, queue, query.message_id)
         if final.queue and final.state != DELETED and (target := find_queue(state, final.queue)) is not None:
             found = find_message(state, target, final.message_id)
-    return MessageSender("" if found is None else found[1].sender)
+    sender = "" if found is None else found[1].sender
+    return MessageSender(query.successor if query.successor in lineage(state, sender) else sender)
 
 
-def is_foreign(sender: str, asking: str) -> bool:
-    """Whether a result with this recorded `sender` is hidden from a producer. If either is empty, nothing is hidden."""
-    return bool(sender and asking and sender != asking)
+def is_foreign(state: State, sender: str, asking: str) -> bool:
+    """Whether a result with this recorded `sender` is hidden from a producer. If either is empty, nothing is hidden.
+
+    A key's successor reads its results.
+    """
+    return bool(sender and asking and asking not in lineage(state, sender))
 
 
 def _last_with_key(state: State, queue: Queue, key: str) -> int:

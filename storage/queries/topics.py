@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.authorities import interruption_of, of_subscription
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.filters.budget import Budget, Resumable, run_to_completion
@@ -121,9 +122,10 @@ def preview_publish(state: State, query: PreviewPublish, budget: Budget) -> Resu
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
     table = yield from compile_subscriptions(state, topic, budget)
-    problems = {
-        subscription: _queue_problem(state, topic, known.queue) for subscription, known in table.subscriptions.items()
-    }
+    problems = {}
+    for name, known in table.subscriptions.items():
+        is_stopped = interruption_of(state, of_subscription(known)) is not None
+        problems[name] = "it is stopped" if is_stopped else _queue_problem(state, topic, known.queue)
     messages = []
     for sample in query.messages:
         part = StoredMessage(memoryview(sample.body + sample.properties), len(sample.body))

@@ -139,7 +139,7 @@ def _read_result(
             number = node.number + 1
         else:
             chunk = find_content(state, workflow, node)
-            if chunk is not None and is_foreign(chunk.sender, sender):
+            if chunk is not None and is_foreign(state, chunk.sender, sender):
                 return Refused(refusals.RESULT_FORBIDDEN), b""
             read = () if chunk is None else read_messages(state, chunk, 0, 1)
             intact = [each for each in read if type(each) is not block.GarbledMessage]

@@ -77,6 +77,11 @@ types may not, because stores of older releases are decoded with them.
     Vq                   u64        in a data shard, the version of its copy of the quotas
     Vh NAME              PushTarget the HTTP endpoint to which the queue's messages are delivered
     Vg                   u64        the last version that was given to a change of a push target
+    VAr RESOURCE         Authority  the access keys on whose rights a resource runs
+    VAc NAME             Sponsor    the access key that has created a queue, unless it is an admin key
+    VAs ID               text       the id of an access key's successor
+    VAk ID               KeyGrant[] in a data shard, the copy of an access key's grants
+    VAv                  u64        in a data shard, the version of its copies of the grants and successors
     Vw RESOURCE          ResourceOwner  the definitions file or the application that manages a resource
     Vx PRINCIPAL         SignOuts   the console sessions that an access key or its holder has ended
     W                    Migration  present only in a state that was migrated from store format 2

@@ -142,7 +142,7 @@ def revoke_access_key(work: UnitOfWork, operation: RevokeAccessKey) -> Outcome:
     if found is None:
         return Refused(ACCESS_KEY_NOT_FOUND)
     is_admin = records.decode_access_key(found).is_permanent_admin
-    if is_admin and access.admins == 1 and access.keys > 1:
+    if is_admin and access.admins == 1 and (access.keys > 1 or operation.keeps_last_key):
         return Refused(LAST_ADMIN)
     work.state.delete(keys.access_key(operation.id))
     if access.keys == 1 and work.level >= KEY_EDITS_LEVEL:

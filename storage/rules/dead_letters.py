@@ -6,6 +6,7 @@ in its queue as dead, until it is redriven or its retention ends (`storage.work.
 
 from __future__ import annotations
 
+from trimaran.storage.authorities import interruption_of, of_dead_letters
 from trimaran.storage.levels import KEEP_DEAD_LEVEL, LIFETIMES_LEVEL, ORIGINS_LEVEL
 from trimaran.storage.limits import EXPIRED_MOVES_MAX
 from trimaran.storage.records import DEAD, NO_EXTRAS, AgedLifetime, Chunk, DeadLetterInfo, Extras, Queue, Segment
@@ -146,10 +147,12 @@ def _record_dead_lettering(chunk: OpenChunk, segment: Segment, traceback: str) -
 
 
 def available_dead_letter_queue(work: Work, queue: Queue, count: int, size: int) -> Queue | None:
-    """Return the queue's dead-letter queue if it exists, is of the same kind, and has capacity for the messages."""
+    """Return the queue's dead-letter queue if it exists, is of the same kind, may get them, and has capacity."""
     name = queue.settings.dead_letter_queue
     target = None if name is None else work.queue(name)
     if target is None or target is queue or target.settings.fifo != queue.settings.fifo:
+        return None
+    if interruption_of(work.state, of_dead_letters(queue.name, target.name)) is not None:
         return None
     return target if target.has_capacity(count, size) else None
 

@@ -6,6 +6,9 @@ receives nothing if its queue is missing, or is fifo when the topic is not. If t
 messages that its queue refuses or cannot receive go there instead. If it has none and needs its queue
 (`StrictSubscription`), the publish is refused.
 
+A stopped subscription receives nothing (`storage.authorities`). A subscription that no manager of the topic has
+declared never refuses a publish. It misses the messages that its queues cannot take, and counts them.
+
 The leader determines which messages each subscription matches (`storage.filters.subscriptions`). If one of those
 subscriptions has changed since, the publish is refused and the leader routes it again. A fifo topic discards duplicates
 (`storage.rules.topic_dedup`).
@@ -14,6 +17,7 @@ subscriptions has changed since, the publish is refused and the leader routes it
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
@@ -23,6 +27,7 @@ from typing import NamedTuple
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.authorities import find_authority, interruption_of, of_route
 from trimaran.storage.levels import TOPIC_DEDUP_LEVEL
 from trimaran.storage.limits import (
     PUBLISH_COPIES_MAX,
@@ -48,6 +53,7 @@ from trimaran.storage.rules.batches import PLAIN, Batch, EntryBlock, ParsedBlock
 from trimaran.storage.rules.send import place
 from trimaran.storage.rules.topics import find_subscription, is_compatible, needs_queue
 from trimaran.storage.rules.transactions import all_or_nothing
+from trimaran.storage.work.authorities import count_missed
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -78,15 +84,20 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
     targets = current_targets(work, operation)
     if targets is None:
         return Refused(TARGETS_CHANGED)
+    targets, optional = _running(work, topic, targets)
+    missed = Counter[str]()
     forms = _Forms(block, count if operation.enveloped else 0, {})
     repeats, new = topic_dedup.find_repeats(work, topic, operation, batches)
     repeated = sum(1 << repeat.position for repeat in repeats)
 
     def deliver() -> list[Routed] | Refused:
         routed: list[Routed] = []
-        deliveries = _deliveries(work, topic, targets, forms, repeated, strict=not operation.skips_missing_queues)
-        if isinstance(deliveries, Refused):
-            return deliveries
+        deliveries, stranded = _deliveries(work, topic, targets, forms, repeated)
+        for each in stranded:
+            if each.target.subscription in optional:
+                missed[each.target.subscription] += each.wanted.bit_count()
+            elif not operation.skips_missing_queues:
+                return Refused(SUBSCRIBED_QUEUE_MISSING, detail=each.target.subscription, queue=each.queue)
         if sum(delivery.wanted.bit_count() for delivery in deliveries) > PUBLISH_COPIES_MAX:
             return Refused(COPIES_LIMIT, PUBLISH_COPIES_MAX)
         if sum(len(list(_runs(batches, delivery.wanted))) for delivery in deliveries) > PUBLISH_RUNS_MAX:
@@ -97,15 +108,20 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
             if isinstance(placed, Refused) and delivery.fallback:
                 queue = delivery.fallback
                 placed = _place(work, topic, delivery, delivery.fallback, batches, forms)
-            if isinstance(placed, Refused):
+            if not isinstance(placed, Refused):
+                routed.append(Routed(delivery.target.subscription, queue, placed))
+            elif delivery.target.subscription in optional:
+                missed[delivery.target.subscription] += delivery.wanted.bit_count()
+            else:
                 return placed
-            routed.append(Routed(delivery.target.subscription, queue, placed))
         return routed
 
     is_one = len(targets) <= 1 and not any(target.dead_letter_queue for target in targets)
     routed = deliver() if is_one else all_or_nothing(work, deliver)
     if isinstance(routed, Refused):
         return routed
+    for name, lost in missed.items():
+        count_missed(work.state, f"subscription:{topic.name}:{name}", lost)
     outcome = Published(topic.next_id, count, work.now_ms, routed)
     if repeats:
         earlier = topic_dedup.routes_of_originals(work, topic, repeats, Routes(count, work.now_ms, routed))
@@ -115,6 +131,25 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
     topic.next_id += count
     work.put_topic(topic)
     return outcome
+
+
+def _running(work: UnitOfWork, topic: Topic, targets: list[Target]) -> tuple[list[Target], set[str]]:
+    """Return the targets that are not stopped, and the names of those that may not refuse a publish.
+
+    Those come last, so that they do not take a message from another subscription of the same queue.
+    """
+    optional = set[str]()
+    if work.state.first(keys.KEY_RIGHTS) is None:
+        return targets, optional
+    running: list[Target] = []
+    for target in targets:
+        flow = of_route(topic.name, target.subscription, target.queue, target.dead_letter_queue)
+        if interruption_of(work.state, flow) is None:
+            running.append(target)
+            authority = find_authority(work.state, flow.resource)
+            if authority is not None and not authority.may_block:
+                optional.add(target.subscription)
+    return sorted(running, key=lambda target: target.subscription in optional), optional
 
 
 def target_of(subscription: Subscription, wanted: list[tuple[int, int]]) -> Target:
@@ -186,20 +221,21 @@ class _Forms(NamedTuple):
 
 
 def _deliveries(
-    work: UnitOfWork, topic: Topic, targets: list[Target], forms: _Forms, repeated: int, *, strict: bool
-) -> list[_Delivery] | Refused:
+    work: UnitOfWork, topic: Topic, targets: list[Target], forms: _Forms, repeated: int
+) -> tuple[list[_Delivery], list[_Delivery]]:
     """List the deliveries of a publish, without the messages in the bitmap `repeated`.
 
-    If several subscriptions route a message to the same queue, only the first one delivers it. With `strict`, a
-    message that has nowhere to go because a needed queue is missing causes a refusal.
+    If several subscriptions route a message to the same queue, only the first one delivers it. The second list has
+    the deliveries that have nowhere to go, because a needed queue is missing.
     """
     deliveries: list[_Delivery] = []
+    stranded: list[_Delivery] = []
     taken: dict[str, int] = {}
     for target in targets:
         wanted = sum(((1 << count) - 1) << first for first, count in target.wanted) & ~repeated
         queue, fallback = (_eligible_queue(work, topic, name) for name in (target.queue, target.dead_letter_queue))
-        if queue is None and fallback is None and wanted and strict and needs_queue(work, topic, target.subscription):
-            return Refused(SUBSCRIBED_QUEUE_MISSING, detail=target.subscription, queue=target.queue)
+        if queue is None and fallback is None and wanted and needs_queue(work, topic, target.subscription):
+            stranded.append(_Delivery(target, target.queue, wanted))
         refused = wanted
         if queue is not None:
             wanted &= ~taken.get(queue.name, 0)
@@ -210,7 +246,7 @@ def _deliveries(
                 deliveries.append(_Delivery(target, queue.name, wanted & ~refused, fallback_name))
         if fallback is not None and refused:
             deliveries.append(_Delivery(target, fallback.name, refused))
-    return deliveries
+    return deliveries, stranded
 
 
 def _eligible_queue(work: UnitOfWork, topic: Topic, name: str) -> Queue | None:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from trimaran.storage import keys, records
 from trimaran.storage.lookup import find_push_target
 from trimaran.storage.records.push import PushTarget
-from trimaran.storage.work import owners
+from trimaran.storage.work import authorities, owners
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -29,6 +29,7 @@ def remove_target(work: UnitOfWork, queue: str) -> None:
     if find_push_target(work.state, queue) is not None:
         work.state.delete(keys.push_target_key(queue))
         owners.forget(work.state, f"push:{queue}")
+        authorities.forget(work.state, f"push:{queue}")
         _next_version(work)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys
+from trimaran.storage.authorities import of_dead_letters
 from trimaran.storage.levels import PUSH_LEVEL, USED_IDS_LEVEL
 from trimaran.storage.limits import QUEUE_PAUSE_MS, QUEUES_MAX
 from trimaran.storage.operations.command import Done, level_of
@@ -43,7 +44,7 @@ from trimaran.storage.rules.reordering import schedule_delays
 from trimaran.storage.rules.workflows.cleanup import queue_deleted
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.subscription_queues import is_subscription_queue
-from trimaran.storage.work import activity, limiters, owners, usage, used_ids
+from trimaran.storage.work import activity, authorities, limiters, owners, usage, used_ids
 from trimaran.storage.work.numbers import first_message_id, queue_number
 from trimaran.storage.work.ranks import start_reranking
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -90,6 +91,7 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     stay = settings.dead_letter_queue is not None and dead_letters is None
     if queue is not None and queue.settings == settings:
         activity.touch(work, queue)
+        _declare_dead_letters(work, operation)
         if operation.declared:
             _record_owner(work, operation, settings)
         return QueuePut(created=False, changed=False, dead_letter_queue_missing=stay)
@@ -118,12 +120,15 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
         work.add_queue(queue)
         activity.start(work, queue, is_new=True)
         _record_owner(work, operation, None)
+        authorities.record_creator(work.state, name, operation.actor)
+        _declare_dead_letters(work, operation)
         return QueuePut(created=True, changed=True, dead_letter_queue_missing=stay)
     if queue.settings.ageing_ms != settings.ageing_ms:
         start_reranking(work, queue)
     if operation.retroactive_delay and queue.delayed and queue.settings.delay_ms != settings.delay_ms:
         schedule_delays(work, queue, queue.next_id, queue.settings.delay_ms)
     _record_owner(work, operation, queue.settings)
+    _declare_dead_letters(work, operation)
     activity.stop(work, queue)
     old = queue.settings
     queue.settings = settings
@@ -146,6 +151,11 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     if work.has_groups(queue.number):
         work.set_timer(work.now_ms, keys.TIMER_GROUPS, keys.group_subject(queue.number, ""))
     return QueuePut(created=False, changed=True, dead_letter_queue_missing=stay)
+
+
+def _declare_dead_letters(work: UnitOfWork, put: PutQueue) -> None:
+    if (target := put.settings.dead_letter_queue) is not None:
+        authorities.declare(work.state, of_dead_letters(put.queue, target), put.actor, is_changed=False)
 
 
 def _record_owner(work: UnitOfWork, put: PutQueue, old: QueueSettings | None) -> None:
@@ -193,6 +203,7 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
     queue_deleted(work, name)
     remove_target(work, name)
     owners.forget(work.state, f"queue:{name}")
+    authorities.forget_queue(work.state, name)
     work.deleted.append(name)
     work.shard.queues -= 1
     usage.give_back(work, "queues", name, queue.owner)

@@ -5,12 +5,19 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.authorities import interruption_of, of_push_target
 from trimaran.storage.limits import BACKLOG_MESSAGES, ID_END, RECEIVE_BYTES_MAX
 from trimaran.storage.lookup import find_push_target
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.receive import DeactivateConsumer, Delivery, Receive, Received
-from trimaran.storage.operations.refusals import CONSUMER_REQUIRED, PUSH_TARGET_CHANGED, QUEUE_NOT_FOUND, Refused
+from trimaran.storage.operations.refusals import (
+    CONSUMER_REQUIRED,
+    PUSH_TARGET_CHANGED,
+    QUEUE_NOT_FOUND,
+    RIGHT_ENDED,
+    Refused,
+)
 from trimaran.storage.records import FilterIndex, Queue
 from trimaran.storage.rules import backlog, filter_indexes
 from trimaran.storage.rules.registrations import record_seen
@@ -71,6 +78,8 @@ def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Ref
         target = find_push_target(work.state, queue.name)
         if target is None or target.version != operation.push_version:
             return Refused(PUSH_TARGET_CHANGED)
+        if interruption_of(work.state, of_push_target(queue.name)) is not None:
+            return Refused(RIGHT_ENDED)
     if operation.only_wait:
         return Received(operation.token, until_ms, [], backlog=True)
     sweep = backlog.sweep_for_receive(work, queue)

@@ -15,6 +15,7 @@ from itertools import accumulate
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.authorities import interruption_of, of_redrive
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.levels import LIFETIMES_LEVEL
 from trimaran.storage.limits import REDRIVE_STEP_MS, REDRIVE_TARGETS_MAX, REDRIVES_MAX
@@ -45,6 +46,7 @@ from trimaran.storage.operations.refusals import (
     REDRIVE_TO_KIND,
     REDRIVE_TO_NOT_FOUND,
     RETRY_FORBIDDEN,
+    RIGHT_ENDED,
     Refused,
 )
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Moved, Queue, Redrive, Segment
@@ -54,7 +56,7 @@ from trimaran.storage.rules.dead_letters import move
 from trimaran.storage.rules.links import reachable_queue
 from trimaran.storage.rules.messages import find_message
 from trimaran.storage.settings import Rate
-from trimaran.storage.work import activity, history, lifetimes, rates
+from trimaran.storage.work import activity, authorities, history, lifetimes, rates
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.segments import isolate, message_sizes
 from trimaran.storage.work.splits import Run, split_out
@@ -128,6 +130,7 @@ def start_redrive(work: UnitOfWork, operation: StartRedrive) -> Outcome:
         selection = widened(operation.selection, queue, work.queue(to) if to else None)
         as_of_ms = work.now_ms if operation.as_of_ms is None else min(operation.as_of_ms, work.now_ms)
         redrive = SelectiveRedrive(**msgspec.structs.asdict(redrive), selection=selection, as_of_ms=as_of_ms)
+    authorities.declare(work.state, of_redrive(queue.name, []), operation.actor, is_changed=True)
     _schedule_step(work, queue.number, redrive, work.now_ms)
     return task_of(queue.name, redrive)
 
@@ -218,6 +221,11 @@ def _unset_due(work: UnitOfWork, number: int, redrive: Redrive) -> None:
 # --- a step -----------------------------------------------------------------------------------------------------------
 
 
+def _destinations(redrive: Redrive) -> list[str]:
+    """Return the queues that a task is known to fill."""
+    return [redrive.to] if redrive.to else [each.queue for each in redrive.targets]
+
+
 def step_redrive(work: UnitOfWork, operation: StepRedrive) -> Outcome:
     """Apply a task's next step."""
     number = operation.number
@@ -232,6 +240,8 @@ def step_redrive(work: UnitOfWork, operation: StepRedrive) -> Outcome:
     before = redrive.moved
     if operation.cause:
         redrive.cause = operation.cause
+    elif interruption_of(work.state, of_redrive(queue.name, _destinations(redrive))) is not None:
+        redrive.cause = RIGHT_ENDED
     else:
         step.take(operation)
     redrive.step += 1

@@ -20,13 +20,20 @@ from itertools import islice
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.authorities import interruption_of, of_schedule
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.levels import PAST_RUNS_LEVEL, SCHEDULE_DEDUP_LEVEL, SCHEDULE_RETRIES_LEVEL
 from trimaran.storage.limits import SCHEDULE_PERIODS_MAX, SCHEDULE_RETRY_MS_MAX, SCHEDULE_RETRY_MS_MIN, SCHEDULES_MAX
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.publish import Publish, originals_of
-from trimaran.storage.operations.refusals import SCHEDULE_LIMIT, SCHEDULE_NOT_FOUND, Refused
+from trimaran.storage.operations.refusals import (
+    ADOPTION_FORBIDDEN,
+    RIGHT_ENDED,
+    SCHEDULE_LIMIT,
+    SCHEDULE_NOT_FOUND,
+    Refused,
+)
 from trimaran.storage.operations.schedules import (
     DeleteSchedule,
     FireSchedule,
@@ -45,7 +52,7 @@ from trimaran.storage.rules.links import unlink
 from trimaran.storage.rules.messages import find_message
 from trimaran.storage.rules.publish import current_targets, publish
 from trimaran.storage.rules.send import send
-from trimaran.storage.work import owners, usage
+from trimaran.storage.work import authorities, owners, usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -72,10 +79,15 @@ def put_schedule(work: UnitOfWork, operation: PutSchedule) -> Outcome:
         if refused is not None:
             return refused
         work.shard.schedules += 1
-        _write(work, RetryingSchedule(name, plan, work.now_ms, 0, after_ms=work.date_ms, owner=operation.owner))
+        schedule = RetryingSchedule(name, plan, work.now_ms, 0, after_ms=work.date_ms, owner=operation.owner)
+        _write(work, schedule)
+        authorities.declare(work.state, of_schedule(schedule), operation.actor, is_changed=True)
         owners.changed(work.state, f"schedule:{name}", None, {}, by_program=operation.by_program)
         return SchedulePut(True, True, 0, work.date_ms)
-    return _change(work, schedule, plan)
+    is_changed = msgspec.structs.replace(schedule.plan, paused=plan.paused) != plan
+    outcome = _change(work, schedule, plan)
+    authorities.declare(work.state, of_schedule(schedule), operation.actor, is_changed=is_changed)
+    return outcome
 
 
 def pause_schedule(work: UnitOfWork, operation: PauseSchedule) -> Outcome:
@@ -83,6 +95,8 @@ def pause_schedule(work: UnitOfWork, operation: PauseSchedule) -> Outcome:
     schedule = _find(work, operation.schedule)
     if schedule is None:
         return Refused(SCHEDULE_NOT_FOUND)
+    if not (operation.paused or authorities.resume(work.state, of_schedule(schedule), operation.actor)):
+        return Refused(ADOPTION_FORBIDDEN)
     return _change(work, schedule, msgspec.structs.replace(schedule.plan, paused=operation.paused))
 
 
@@ -157,6 +171,7 @@ def delete_schedule(work: UnitOfWork, name: str) -> Outcome:
     _cancel_alarm(work, schedule)
     work.state.delete(keys.schedule_key(name))
     owners.forget(work.state, f"schedule:{name}")
+    authorities.forget(work.state, f"schedule:{name}")
     unlink(work, name)
     work.shard.schedules -= 1
     usage.give_back(work, "schedules", name, schedule.owner)
@@ -233,6 +248,8 @@ def _sent(
     work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies: EntryBlock
 ) -> tuple[int, int, bool] | Refused:
     """Send the message. Returns its id, its queue's number (0 for a topic), and whether it was a duplicate."""
+    if interruption_of(work.state, of_schedule(schedule)) is not None:
+        return Refused(RIGHT_ENDED)
     plan = schedule.plan
     options = options_at(schedule, operation.occurrence_ms)
     if work.level >= SCHEDULE_DEDUP_LEVEL and _is_deduplicated(work, plan, operation):

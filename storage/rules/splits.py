@@ -25,6 +25,7 @@ from trimaran.storage.operations.shards.operations import (
 from trimaran.storage.placement import find_ownership, listed, read_placement, read_shard_map
 from trimaran.storage.records.shards import Placement, Split
 from trimaran.storage.rules.access_keys import remove_all_keys
+from trimaran.storage.rules.authorities import keep_key_rights
 from trimaran.storage.rules.queues import delete_queue
 from trimaran.storage.rules.quotas import copy_quotas
 from trimaran.storage.rules.schedules import delete_schedule
@@ -98,6 +99,7 @@ def _end(work: UnitOfWork, placement: Placement, operation: EndSplit) -> Placeme
     used_ids.record_for_all(work.state, operation.used_ids)
     if operation.shard != placement.shard:  # this is the new shard, with a copy of its parent's state
         work.state.delete(keys.SHARD_MAP_KEY)
+        keep_key_rights(work)
         remove_all_keys(work)
         remove_sign_outs(work)
         # A rotation of the signing keys reaches only shard 0, so the new shard must not keep a copy of them.

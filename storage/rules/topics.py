@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.authorities import of_subscription
 from trimaran.storage.levels import SEALED_SIGNING_LEVEL, USED_IDS_LEVEL
 from trimaran.storage.limits import (
     SUBSCRIPTIONS_MAX,
@@ -44,7 +45,7 @@ from trimaran.storage.roles import admits
 from trimaran.storage.rules.links import unlink
 from trimaran.storage.rules.queues import delete_queue
 from trimaran.storage.subscription_queues import is_subscription_queue, subscription_queue
-from trimaran.storage.work import owners, usage, used_ids
+from trimaran.storage.work import authorities, owners, usage, used_ids
 from trimaran.storage.work.numbers import first_message_id, topic_number
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -116,6 +117,7 @@ def delete_topic(work: UnitOfWork, name: str) -> Outcome:
         used_ids.end_topic(work.state, name, topic.next_id - first_message_id(work))
     work.state.delete(keys.topic_key(name))
     owners.forget_topic(work.state, name)
+    authorities.forget_topic(work.state, name)
     unlink(work, name)
     work.shard.topics -= 1
     usage.give_back(work, "topics", name, topic.owner)
@@ -154,6 +156,7 @@ def put_subscription(work: UnitOfWork, operation: PutSubscription) -> Outcome:
         operation.dead_letter_queue,
     )
     is_needed = operation.needs_queue and queue is not None and not queue.settings.delete_unused_after_ms
+    authorities.declare(work.state, of_subscription(new), operation.actor, is_changed=new != old)
     if new == old:
         if is_needed != needs_queue(work, topic, new.name):
             _store_subscription(work, topic, new, is_needed)
@@ -195,6 +198,7 @@ def delete_subscription(work: UnitOfWork, operation: DeleteSubscription) -> Outc
         delete_queue(work, DeleteQueue(subscription.queue))
     work.state.delete(keys.subscription_key(topic.number, operation.name))
     owners.forget(work.state, f"subscription:{topic.name}:{operation.name}")
+    authorities.forget(work.state, of_subscription(subscription).resource)
     topic.version = work.next_count()
     topic.subscriptions -= 1
     work.put_topic(topic)

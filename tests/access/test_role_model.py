@@ -74,6 +74,8 @@ def cases(grants):
         for kind, is_allowed in (manages | {"push": manages["queue"]}).items():
             yield make("SetOwner", resource=f"{kind}:{name}"), is_allowed
         yield make("SetOwner", resource=f"subscription:{name}:{to}"), may("subscribe", "topic", name)
+        yield make("Adopt", resource=f"subscription:{name}:{to}"), may("see", "topic", name)  # the rule checks more
+        yield make("Adopt", resource=f"schedule:{name}"), may("read", "schedule", name)
 
 
 def test_role_model_covers_every_operation():
@@ -104,7 +106,7 @@ def test_operations_are_authorized_as_in_the_table_of_roles(grants):
 
 # --- through the API --------------------------------------------------------------------------------------------------
 
-SCHEDULE = {"queue": "b", "every_ms": 60_000, "message": {"body": "a"}}
+SCHEDULE = {"queue": "b", "paused": True, "every_ms": 60_000, "message": {"body": "a"}}
 DECLARATIONS = [
     ("see", "queue", "PUT", "/v1/queues/{}", {}),
     ("see", "topic", "PUT", "/v1/topics/{}", {}),
@@ -119,7 +121,7 @@ REQUESTS = [
     ("send", "topic", "POST", "/v1/topics/{}/messages", {"body": "a"}),
     ("subscribe", "topic", "DELETE", "/v1/topics/{}/subscriptions/none", None),
     ("manage", "topic", "POST", "/v1/topics/{}/check", {}),
-    ("manage", "schedule", "PATCH", "/v1/schedules/{}", {"paused": False}),
+    ("manage", "schedule", "PATCH", "/v1/schedules/{}", {"paused": True}),
 ]
 LISTINGS = [
     ("see", "queue", "/v1/queues", '"queue":"(.*?)"', QUEUES),

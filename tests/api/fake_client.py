@@ -104,6 +104,10 @@ class FakeClient(ShardRouter, ShardClient):
     def level_for(self, name: str) -> int:
         return read_level(self.store)
 
+    @property
+    def shards_with_authorities(self) -> list[int]:
+        return [0] if read_level(self.store) >= 13 else []
+
     def date_ms_for(self, name: str) -> int | None:
         return self.now_ms
 

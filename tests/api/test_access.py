@@ -304,6 +304,10 @@ def _blank(kind: type[Any]) -> list[Any]:
         by_name = {"settings": [b""], "state": "active"}
     if kind.__module__.endswith("key_record"):
         by_name = {"kind": "seal" if kind.__name__ == "RecordKeys" else "access-key"}
+    if kind.__module__.endswith("bulk"):
+        by_name = {}
+    if kind.__name__ == "CopyKeyRights":
+        by_name = {"grants": {}, "successors": {}}
     by_type = {str: "q", int: 1, bytes: b"", bool: True, SigningKey: [b"", b""]}
     required = [field for field in msgspec.structs.fields(kind) if field.required]
     return [by_name.get(field.name, by_type.get(field.type, [])) for field in required]
@@ -400,10 +404,9 @@ async def test_key_that_is_revoked_during_a_wait_gets_no_response(
     assert (await asked(node, PRODUCER, *LONG_POLLS[kind.__name__])).status == 401
 
 
-async def test_revoking_the_last_key_restores_keyless_access(node: Gateway) -> None:
-    assert (await asked(node, ADMIN, "DELETE", f"/v1/keys/{ADMIN}")).status == 204
-    assert (await ask(node, "GET", "/v1/queues")).status == 200
-    assert (await ask(node, "GET", "/v1/queues", **FROM_A_PROXY)).status == 401
+async def test_revoking_the_last_key_leaves_the_cluster_closed(node: Gateway) -> None:
+    assert (await asked(node, ADMIN, "DELETE", f"/v1/keys/{ADMIN}")).status == 409
+    assert (await ask(node, "GET", "/v1/queues")).status == 401
 
 
 async def test_key_cache_finds_a_new_key_before_the_leader_announces_it(

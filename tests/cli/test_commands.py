@@ -3,7 +3,6 @@
 import asyncio
 import io
 import json
-import re
 import sys
 from collections.abc import Callable, Iterator
 from itertools import count
@@ -19,8 +18,7 @@ pytestmark = pytest.mark.processes
 _numbers = count()
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def run_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     cluster = Cluster(tmp_path_factory.mktemp("node"), 1)
 
     async def start() -> None:
@@ -34,6 +32,9 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     finally:
         cluster.nodes["n1"].kill()
 
+
+node = pytest.fixture(run_node, scope="module", name="node")
+own_node = pytest.fixture(run_node, name="own_node")
 
 Trimaran = Callable[..., tuple[int, str, str]]
 
@@ -241,8 +242,9 @@ def test_quotas_are_set_listed_and_deleted(trimaran: Trimaran) -> None:
 
 @pytest.mark.extended
 def test_access_keys_are_created_used_and_revoked(
-    trimaran: Trimaran, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    trimaran: Trimaran, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, own_node: str
 ) -> None:
+    monkeypatch.setenv("TRIMARAN_URL", own_node)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     assert "full access" in trimaran("keys")[1]
     assert "24 hours" in trimaran("keys", "rotate-signing-key")[1]
@@ -252,54 +254,47 @@ def test_access_keys_are_created_used_and_revoked(
     assert (code, saved in out) == (0, True)
     assert (tmp_path / "trimaran" / "key").stat().st_mode & 0o777 == 0o600
     admin, _, secret = saved.partition(":")
-    try:
-        code, _, err = trimaran("keys", "create", "--role", "consumer", "--save")
-        assert (code, "--force" in err, (tmp_path / "trimaran" / "key").read_text().strip()) == (1, True, saved)
-        assert [key["id"] for key in json.loads(trimaran("keys", "--json")[1])["keys"]] == [admin]
-        code, out, _ = trimaran("keys", "create", "--role", "producer", "--queues", "a-*", "--queues", "b", "--json")
-        made = json.loads(out)
-        assert (code, made["queues"]) == (0, ["a-*", "b"])
-        code, out, _ = trimaran("keys", "list")
-        assert (code, admin in out, made["id"] in out, secret in out) == (0, True, True, False)
-        assert "a-*, b" in trimaran("keys", "show", made["id"])[1]
-        with monkeypatch.context() as other:
-            other.setenv("TRIMARAN_KEY", f"{made['id']}:{made['secret']}")
-            code, _, err = trimaran("queues", "create", "a-1")
-            assert (code, "lacks the role manager on the queue a-1" in err) == (1, True)
-            other.setenv("TRIMARAN_KEY", "nonsense")
-            assert trimaran("queues")[0] == 2
-            other.setenv("TRIMARAN_KEY", f"{made['id']}:wrong")
-            code, _, err = trimaran("queues")
-            assert (code, "Authentication failed" in err) == (1, True)
-        assert trimaran("keys", "revoke", made["id"])[0] == 0
-        code, _, err = trimaran("keys", "show", made["id"])
-        assert (code, "There is no such access key" in err) == (1, True)
-        assert trimaran("bench", "--messages", "20", "--connections", "2")[0] == 0
-        flags = ["--role", "monitor", "--grant", "consumer:a", "--grant", "producer:b*,c", "--trust", "k8s:sub=a:b=[c]"]
-        code, out, err = trimaran("keys", "create", *flags)
-        assert "warning" not in err
-        (trusting,) = (key["id"] for key in json.loads(trimaran("keys", "--json")[1])["keys"] if key["trusts"])
-        shown = " ".join(trimaran("keys", "show", trusting)[1].split())
-        assert trimaran("keys", "set", trusting, "--remove-grant", "consumer:c")[0] == 1
-        flags = ["--remove-grant", "producer:c", "--add-grant", "consumer:queues/d", "--add-trust", "k8s[a=1][b=2]"]
-        _, edited, err = trimaran("keys", "set", trusting, *flags)
-        assert " ".join(edited.split()).endswith("k8s:sub=a:b=[c] consumer a, queues/d k8s[a=1][b=2] producer b*")
-        assert 'a is "1" and b is "2" can also get this key' in err
-        assert "warning: the trusts of k8s test different claims" in err
-        assert trimaran("keys", "revoke", trusting)[0] == 0
-        assert "monitor for *; consumer for a; producer for b*, c. It has no secret" in out
-        assert shown.endswith("k8s:sub=a:b=[c] consumer a producer b*, c")
-        code, out, err = trimaran("keys", "create", "--role", "monitor", "--trust", "k8s:aud=trimaran", "--json")
-        assert trimaran("keys", "revoke", json.loads(out)["id"])[0] == 0
-        assert "trusts them all" in err
-    finally:
-        with monkeypatch.context() as terminal:
-            terminal.setattr("sys.stderr.isatty", lambda: True)
-            terminal.setattr("trimaran.cli.terminal.prompt.CANCEL_WAIT_S", 0)
-            code, out, err = trimaran("keys", "revoke", admin)
-        assert (code, out) == (0, f"key {admin} is revoked\n")
-    assert re.search("This is the last key.*Ctrl-C cancels", err)
-    assert "authentication is now off" in err
+    code, _, err = trimaran("keys", "create", "--role", "consumer", "--save")
+    assert (code, "--force" in err, (tmp_path / "trimaran" / "key").read_text().strip()) == (1, True, saved)
+    assert [key["id"] for key in json.loads(trimaran("keys", "--json")[1])["keys"]] == [admin]
+    code, out, _ = trimaran("keys", "create", "--role", "producer", "--queues", "a-*", "--queues", "b", "--json")
+    made = json.loads(out)
+    assert (code, made["queues"]) == (0, ["a-*", "b"])
+    code, out, _ = trimaran("keys", "list")
+    assert (code, admin in out, made["id"] in out, secret in out) == (0, True, True, False)
+    assert "a-*, b" in trimaran("keys", "show", made["id"])[1]
+    with monkeypatch.context() as other:
+        other.setenv("TRIMARAN_KEY", f"{made['id']}:{made['secret']}")
+        code, _, err = trimaran("queues", "create", "a-1")
+        assert (code, "lacks the role manager on the queue a-1" in err) == (1, True)
+        other.setenv("TRIMARAN_KEY", "nonsense")
+        assert trimaran("queues")[0] == 2
+        other.setenv("TRIMARAN_KEY", f"{made['id']}:wrong")
+        code, _, err = trimaran("queues")
+        assert (code, "Authentication failed" in err) == (1, True)
+    assert trimaran("keys", "revoke", made["id"])[0] == 0
+    code, _, err = trimaran("keys", "show", made["id"])
+    assert (code, "There is no such access key" in err) == (1, True)
+    assert trimaran("bench", "--messages", "20", "--connections", "2")[0] == 0
+    flags = ["--role", "monitor", "--grant", "consumer:a", "--grant", "producer:b*,c", "--trust", "k8s:sub=a:b=[c]"]
+    code, out, err = trimaran("keys", "create", *flags)
+    assert "warning" not in err
+    (trusting,) = (key["id"] for key in json.loads(trimaran("keys", "--json")[1])["keys"] if key["trusts"])
+    shown = " ".join(trimaran("keys", "show", trusting)[1].split())
+    assert trimaran("keys", "set", trusting, "--remove-grant", "consumer:c")[0] == 1
+    flags = ["--remove-grant", "producer:c", "--add-grant", "consumer:queues/d", "--add-trust", "k8s[a=1][b=2]"]
+    _, edited, err = trimaran("keys", "set", trusting, *flags)
+    assert " ".join(edited.split()).endswith("k8s:sub=a:b=[c] consumer a, queues/d k8s[a=1][b=2] producer b*")
+    assert 'a is "1" and b is "2" can also get this key' in err
+    assert "warning: the trusts of k8s test different claims" in err
+    assert trimaran("keys", "revoke", trusting)[0] == 0
+    assert "monitor for *; consumer for a; producer for b*, c. It has no secret" in out
+    assert shown.endswith("k8s:sub=a:b=[c] consumer a producer b*, c")
+    code, out, err = trimaran("keys", "create", "--role", "monitor", "--trust", "k8s:aud=trimaran", "--json")
+    assert trimaran("keys", "revoke", json.loads(out)["id"])[0] == 0
+    assert "trusts them all" in err
+    code, _, err = trimaran("keys", "revoke", admin)
+    assert (code, "last admin key" in err) == (1, True)
 
 
 @pytest.mark.parametrize(

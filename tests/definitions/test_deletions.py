@@ -115,12 +115,3 @@ async def test_prune_in_a_terminal_asks_before_it_cuts_off_a_consumer(operator, 
     await operator.apply('[queues.a]\n[topics.t.subscriptions.s]\nqueue = "a"')
     operator.answer_in_terminal(monkeypatch, "n")
     assert "Continue?" in await operator.apply("[queues.a]\n[topics.t]", "--prune", code=1)
-
-
-async def test_revoking_the_last_key_can_be_cancelled_in_a_terminal(operator, monkeypatch):
-    key = await operator.http("POST", "keys", {"roles": ["admin"]})
-    monkeypatch.setenv("TRIMARAN_KEY", f"{key['id']}:{key['secret']}")
-    for cancels, code in ((True, 130), (False, 0)):
-        waits = operator.watch_in_terminal(monkeypatch, presses_ctrl_c=cancels)
-        assert "This is the last key" in await operator.run("keys", "revoke", key["id"], code=code)
-        assert waits == [5]

@@ -1,4 +1,4 @@
-"""An edit of a key names the resources that still use a removed right, with commands that end them."""
+"""A resource stops when its access key loses a right, and routine work with keys stops nothing."""
 
 import re
 import shlex
@@ -9,16 +9,19 @@ from tests.api.keys import basic, make_granted_key, make_key
 from tests.api.validated_requests import ask
 from tests.console.visitor import Visitor
 from trimaran.api.native.admin import removed_rights
+from trimaran.api.native.overview import queue_table
+from trimaran.storage.operations.push.queries import GetPushTarget
+from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.refusals import RIGHT_ENDED, Refused
+from trimaran.storage.queries import authorities
+from trimaran.storage.queries.answer import answer
 
 ADMIN, TEAM, OTHER, SECRET = "TRIADMINADMINADMIN01", "TRITEAMTEAMTEAMTEA01", "TRIOTHEROTHEROTHER01", "secret"
 GRANTS = ("manager:billing-*,legacy", "subscriber:events", "producer:mails")
-SCHEDULE = {"queue": "mails", "every_ms": 1000, "paused": True, "message": {"body": "pay"}}
-SUBSCRIPTION = "trimaran topics unsubscribe events billing"
-FEEDS_MAILS = [
-    "trimaran topics unsubscribe billing-news mails",
-    "trimaran schedules delete billing-remind",
-    "trimaran queues set billing-orders dead_letter_queue=null",
-]
+SCHEDULE = {"queue": "mails", "every_ms": 1000, "message": {"body": "pay"}}
+BILLING, NEWS = "subscription:events:billing", "subscription:billing-news:mails"
+REMIND, PUSH = "schedule:billing-remind", "push:legacy"
+ALL = {BILLING, NEWS, REMIND, PUSH}
 
 
 async def call(operator, key_id, method, path, body=None):
@@ -27,11 +30,11 @@ async def call(operator, key_id, method, path, body=None):
 
 @pytest.fixture
 async def site(operator, monkeypatch):
-    """A team has set up one resource of each kind. Other teams have similar ones."""
+    """A team has set up one resource of each kind. Others were set up before the first key."""
+    monkeypatch.setattr(queue_table, "REUSE_FACTOR", 0)
     for path in ("topics/events", "queues/mails", "queues/shop"):
         await operator.http("PUT", path, {})
     await operator.http("PUT", "topics/events/subscriptions/shop", {"queue": "shop"})
-    await operator.http("PUT", "schedules/shop-remind", SCHEDULE)
     make_key(operator.node, ADMIN, SECRET, "admin")
     make_granted_key(operator.node, TEAM, SECRET, *GRANTS)
     for path, body in (
@@ -48,49 +51,205 @@ async def site(operator, monkeypatch):
     return operator
 
 
-def commands(text):
-    return re.findall(r": (trimaran [^\n<]*)", text)
+def named(text):
+    return set(re.findall(r"keys adopt ([\w:-]+)", text))
+
+
+async def reported(site, key=ADMIN):
+    return named(" ".join(each["remedy"] for each in (await call(site, key, "GET", "problems"))["problems"]))
+
+
+async def ready(site, queue):
+    return (await call(site, ADMIN, "GET", f"queues/{queue}"))["ready"]
+
+
+async def arrives(site, queue, topic="events"):
+    before = await ready(site, queue)
+    assert (await call(site, ADMIN, "POST", f"topics/{topic}/messages", {"body": "a"})).status == 201
+    return await ready(site, queue) > before
+
+
+async def running(site):
+    """The team's resources that move a message now."""
+    client = site.node.client
+    found = {BILLING: await arrives(site, "billing-orders"), NEWS: await arrives(site, "mails", "billing-news")}
+    before = await ready(site, "mails")
+    for _ in range(2):
+        client.pass_time(61_000)
+        client.lead()
+    found[REMIND] = await ready(site, "mails") > before
+    version = answer(client.store, GetPushTarget("legacy"))[0].target.version
+    found[PUSH] = client._apply(Receive("legacy", 1, 0, 1, push_version=version)).outcome != Refused(RIGHT_ENDED)
+    assert await arrives(site, "shop")
+    return {resource for resource, runs in found.items() if runs}
 
 
 @pytest.mark.parametrize(
-    ("grant", "expected"),
+    ("grant", "stopped"),
     [
-        ("subscriber:events", [SUBSCRIPTION]),
-        ("producer:mails", FEEDS_MAILS),
-        ("manager:legacy", ["trimaran push delete legacy"]),
-        ("manager:billing-*", []),
+        ("subscriber:events", {BILLING}),
+        ("producer:mails", {NEWS, REMIND}),
+        ("manager:legacy", {PUSH}),
+        ("manager:billing-*", {BILLING, NEWS}),
     ],
 )
-async def test_key_edit_names_what_still_uses_the_right_with_commands_that_end_it(site, grant, expected):
-    assert commands(await site.run("keys", "set", TEAM, "--remove-grant", grant)) == expected
-    for command in expected:
-        await site.run(*shlex.split(command)[1:])
-    assert commands(await site.run("keys", "set", TEAM, "--add-grant", grant)) == []
-    assert commands(await site.run("keys", "set", TEAM, "--remove-grant", grant)) == []
+async def test_key_edit_stops_what_needs_the_right_until_it_is_adopted(site, grant, stopped):
+    assert named(await site.run("keys", "set", TEAM, "--remove-grant", grant)) == stopped
+    assert (await running(site), await reported(site)) == (ALL - stopped, stopped)
+    for resource in stopped:
+        assert (await call(site, TEAM, "PUT", f"adoptions/{resource}")).status == 403
+        await site.run("keys", "adopt", resource)
+    assert (await running(site), await reported(site)) == (ALL, set())
 
 
-async def test_key_edit_names_the_schedule_of_a_key_that_no_longer_manages_it(site):
-    flags = ("--remove-grant", "producer:mails", "--remove-grant", "manager:billing-*")
-    assert commands(await site.run("keys", "set", TEAM, *flags)) == ["trimaran schedules delete billing-remind"]
+async def test_revocation_stops_everything_and_names_commands_that_delete_it(site, monkeypatch):
+    monkeypatch.setattr(authorities, "LIST_BYTES_MAX", 1)
+    printed = await site.run("keys", "revoke", TEAM)
+    assert (named(printed), await reported(site), await running(site)) == (ALL, ALL, set())
+    make_key(site.node, OTHER, SECRET, "monitor", "legacy")
+    assert await reported(site, OTHER) == {PUSH}
+    for command in re.findall(r"delete it: `?trimaran ([\w -]*)", printed):
+        await site.run(*shlex.split(command))
+    assert await reported(site) == set()
 
 
-async def test_key_edit_counts_the_resources_beyond_the_limit(site, monkeypatch):
+async def test_rotations_hand_resources_on_to_a_successor_with_the_rights(site):
+    current = TEAM
+    for successor in (OTHER, "C" * 20, "D" * 20):
+        make_granted_key(site.node, successor, SECRET, *GRANTS)
+        assert named(await site.run("keys", "revoke", current, "--successor", successor)) == set()
+        assert await running(site) == ALL
+        current = successor
+    make_granted_key(site.node, "E" * 20, SECRET, *GRANTS[:2])
+    assert named(await site.run("keys", "revoke", current, "--successor", "E" * 20)) == {NEWS, REMIND}
+
+
+async def test_unknown_successor_leaves_the_key_valid(site):
+    await site.run("keys", "revoke", TEAM, "--successor", OTHER, code=1)
+    assert await running(site) == ALL
+
+
+async def test_successor_reads_the_results_of_the_old_key(site):
+    for key in (OTHER, "C" * 20):
+        make_key(site.node, key, SECRET, "producer", "shop")
+    await call(site, OTHER, "POST", "queues/shop/messages", {"body": "a"})
+    [message] = (await call(site, ADMIN, "POST", "queues/shop/receive", {}))["messages"]
+    acks = {"receipts": [message["receipt"]], "notes": {message["receipt"]: "done"}}
+    assert (await call(site, ADMIN, "POST", "queues/shop/ack", acks)).status == 200
+    path = "queues/shop/await?message_id=1"
+    assert (await call(site, "C" * 20, "GET", path)).status == 403
+    await call(site, ADMIN, "PUT", f"keys/{OTHER}/successor", {"successor": "C" * 20})
+    assert [(await call(site, key, "GET", path)).status for key in (OTHER, "C" * 20)] == [200, 200]
+
+
+@pytest.mark.parametrize("revoked", [TEAM, OTHER])
+async def test_unchanged_apply_with_another_key_lets_either_key_go(site, monkeypatch, tmp_path, revoked):
+    make_granted_key(site.node, OTHER, SECRET, *GRANTS)
+    file = tmp_path / "billing.toml"
+    file.write_text(
+        '[topics.events.subscriptions.billing]\nqueue = "billing-orders"\n'
+        '[topics.billing-news.subscriptions.mails]\nqueue = "mails"\n'
+        '[schedules.billing-remind]\nqueue = "mails"\nevery_ms = 1000\nmessage = { body = "pay" }\n'
+        f'[queues.legacy.push]\nurl = "{site.endpoint.url}"\n'
+    )
+    monkeypatch.setenv("TRIMARAN_KEY", f"{OTHER}:{SECRET}")
+    assert "No changes" in await site.run("apply", str(file))
+    assert (await call(site, ADMIN, "DELETE", f"keys/{revoked}")).status == 204
+    assert await running(site) == ALL
+
+
+async def test_key_that_may_only_declare_adopts_what_it_has_the_rights_to_run(site):
+    make_granted_key(site.node, OTHER, SECRET, "viewer:*", "producer:mails,billing-orders", "subscriber:events")
+    for path, body in (
+        ("schedules/billing-remind", SCHEDULE),
+        ("topics/events/subscriptions/billing", {"queue": "billing-orders"}),
+        ("topics/billing-news/subscriptions/mails", {"queue": "mails"}),
+    ):
+        assert (await call(site, OTHER, "PUT", path, body)).status == 200
+    assert named(await site.run("keys", "revoke", TEAM)) == {NEWS, PUSH}
+
+
+async def test_changed_resource_runs_only_on_the_key_that_changed_it(site):
+    for resource in ALL:
+        await site.run("keys", "adopt", resource)
+    await call(site, TEAM, "PUT", "queues/legacy/push", {"url": f"{site.endpoint.url}/other"})
+    await call(site, TEAM, "PUT", "schedules/billing-remind", SCHEDULE | {"message": {"body": "other"}})
+    await call(site, TEAM, "PUT", "topics/events/subscriptions/billing", {"queue": "billing-orders", "pattern": "*"})
+    await call(site, ADMIN, "POST", "queues/legacy/push/rotate-secret", {})
+    assert named(await site.run("keys", "revoke", TEAM)) == {PUSH, REMIND, BILLING}
+
+
+async def test_resuming_a_schedule_needs_the_right_to_send(site):
+    path = "schedules/billing-remind"
+    await site.run("keys", "set", TEAM, "--remove-grant", "producer:mails")
+    assert (await call(site, TEAM, "PATCH", path, {"paused": True})).status == 204
+    assert [(await call(site, key, "PATCH", path, {"paused": False})).status for key in (TEAM, ADMIN)] == [403, 204]
+    assert REMIND in await running(site)
+
+
+@pytest.mark.parametrize(("grants", "inherits"), [((), False), (("subscriber:events",), True)])
+async def test_new_queue_gets_an_old_subscription_only_if_its_creator_may_subscribe(site, grants, inherits):
+    make_granted_key(site.node, OTHER, SECRET, "manager:shop", *grants)
+    assert (await call(site, ADMIN, "DELETE", "queues/shop")).status == 204
+    await call(site, OTHER, "PUT", "queues/shop", {})
+    assert (await arrives(site, "shop"), await reported(site) == set()) == (inherits, inherits)
+    await site.run("keys", "adopt", "subscription:events:shop")
+    assert await arrives(site, "shop")
+    await call(site, OTHER, "DELETE", "queues/shop")
+    await call(site, OTHER, "PUT", "queues/shop", {})
+    assert await arrives(site, "shop")
+
+
+async def test_new_queue_gets_neither_an_old_schedule_nor_old_dead_letters(site):
+    async def dead_letter_moves():
+        await call(site, ADMIN, "POST", "queues/billing-orders/messages", {"body": "a"})
+        [message] = (await call(site, ADMIN, "POST", "queues/billing-orders/receive", {}))["messages"]
+        await call(site, ADMIN, "POST", "queues/billing-orders/nack", {"receipts": [message["receipt"]]})
+        return await ready(site, "mails") > 0
+
+    make_key(site.node, OTHER, SECRET, "manager", "mails")
+    await call(site, TEAM, "PATCH", "queues/billing-orders", {"attempts_max": 1})
+    await call(site, ADMIN, "DELETE", "queues/mails")
+    await call(site, OTHER, "PUT", "queues/mails", {})
+    assert not await dead_letter_moves()
+    await call(site, TEAM, "PUT", "queues/billing-orders", {"dead_letter_queue": "mails", "attempts_max": 1})
+    assert await dead_letter_moves()
+    assert await running(site) == {BILLING, PUSH}
+
+
+async def test_subscriber_blocks_a_publish_only_with_the_consent_of_the_topics_manager(site):
+    await call(site, TEAM, "PUT", "queues/billing-orders", {"messages_max": 1})
+    assert [await arrives(site, "shop") for _ in range(3)] == [True] * 3
+    problems = (await call(site, TEAM, "GET", "problems"))["problems"]
+    assert any("missed 2 messages" in each["what"] for each in problems)
+    await site.run("keys", "adopt", BILLING)
+    assert (await call(site, ADMIN, "POST", "topics/events/messages", {"body": "a"}))["type"].endswith("queue-full")
+
+
+async def test_subscribers_deleted_queue_blocks_no_publish(site):
+    await call(site, TEAM, "DELETE", "queues/billing-orders")
+    assert (await arrives(site, "shop"), await reported(site)) == (True, {BILLING})
+
+
+@pytest.mark.parametrize(("grant", "state"), [("producer:mails", "stopped"), ("subscriber:events", "done")])
+async def test_redrive_stops_with_the_right_to_send(site, grant, state):
+    await call(site, TEAM, "POST", "queues/billing-orders/messages", {"body": "a"})
+    started = await call(site, TEAM, "POST", "queues/billing-orders/redrive", {"to": "mails", "include_ready": True})
+    await site.run("keys", "set", TEAM, "--remove-grant", grant)
+    site.node.client.lead()
+    assert (await call(site, ADMIN, "GET", f"queues/billing-orders/redrive/{started['task']}"))["state"] == state
+
+
+async def test_key_edit_names_a_dead_letter_setting_and_counts_the_resources_beyond_the_limit(site, monkeypatch):
+    assert "billing-orders dead_letter_queue=null" in await site.run("keys", "set", TEAM, "--remove-grant", GRANTS[2])
     monkeypatch.setattr(removed_rights, "WARNINGS_MAX", 1)
-    printed = await site.run("keys", "set", TEAM, "--remove-grant", "producer:mails")
-    assert (commands(printed), "2 more resources" in printed) == (FEEDS_MAILS[:1], True)
+    printed = await site.run("keys", "revoke", TEAM)
+    assert (len(named(printed)), "3 more resources" in printed) == (1, True)
 
 
-async def test_key_edit_in_the_console_names_them_too(site):
+async def test_console_names_what_an_edit_or_a_revocation_has_stopped(site):
     visitor = Visitor(site.node, Authorization=basic(ADMIN, SECRET))
     form = {"grants": "manager:billing-*,legacy\nproducer:mails", "revision": "0", "do": "save"}
     page = await visitor.send(f"/access/{TEAM}", form)
-    assert "Key saved" in page.text
-    assert SUBSCRIPTION in page.text
-
-
-async def test_paused_schedule_is_named_too_because_its_key_can_resume_it(site):
-    path = "schedules/billing-remind"
-    assert (await call(site, TEAM, "PATCH", path, {"paused": True})).status == 204
-    output = await site.run("keys", "set", TEAM, "--remove-grant", "producer:mails")
-    assert "trimaran schedules delete billing-remind" in commands(output)
-    assert (await call(site, TEAM, "PATCH", path, {"paused": False})).status == 204
+    assert ("Key saved" in page.text, named(page.text)) == (True, {BILLING})
+    assert named((await visitor.send("/access", {"do": "revoke", "id": TEAM})).text) == ALL

@@ -26,6 +26,7 @@ from trimaran.storage.operations import (
     search,
     topics,
 )
+from trimaran.storage.operations.authorities import Adopt, CopyKeyRights, FindInterruptions, GetKeyRights, NameSuccessor
 from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey, GetAwsState, ListSigningKeys
 from trimaran.storage.operations.bulk import ChangeInBulk, GetBoundary
 from trimaran.storage.operations.entry import Forget, Keyed, encode_entry, encode_item
@@ -60,6 +61,7 @@ from trimaran.storage.operations.workflows.queries import (
 )
 from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.records import Quota
+from trimaran.storage.records.authorities import Actor
 from trimaran.storage.records.push import PushSettings, decode_push_target
 from trimaran.storage.records.shards import Change, DataShard, Founding, ShardMap, Step, Task
 from trimaran.storage.records.workflows import decode_workflow
@@ -135,7 +137,7 @@ def scripts() -> list[Script]:
     cases += (_key_edits, _tracebacks, _restored_trusts_and_sign_outs)
     cases += (_all_owners, _appended_ids)
     cases += (_losses, _ages_and_continuing_losses)
-    cases += (_senders,)
+    cases += (_senders, _authorities)
     cases += (_refused_and_repeated_runs, _selective_redrives, _bulk_changes)
     cases += (_default_dedup_and_replacements, _needed_queues, _moved_dedup_ids, _recreated_topic)
     cases += (_unlimited_retention, _used_ids)
@@ -967,6 +969,27 @@ def _restored_trusts_and_sign_outs() -> Writer:
     return log
 
 
+def _authorities() -> Writer:
+    log, admin, old, new = Writer("the keys on which resources run"), "A" * 16, "B" * 16, "C" * 16
+    grants = (records.KeyGrant(("manager",), ("q*",)), records.KeyGrant(("subscriber",), ("t",)))
+    team, stranger = Actor(old, 3, grants), Actor("D" * 16, 3, grants[:1])
+
+    def publish() -> Publish:
+        return Publish("t", 1, targets=[Target("s", 1, [(0, 1)], "q")], version=1)
+
+    log.do(RaiseLevel(13), access_keys.CreateAccessKey(admin, b"sealed", ["admin"], ["*"]))
+    log.do(*(access_keys.CreateAccessKey(each, b"sealed", ["manager"], ["*"]) for each in (old, new)))
+    log.queue("q", messages_max=1)
+    log.do(topics.PutTopic("t"), topics.PutSubscription("t", "s", "q", actor=team), publish(), publish())
+    log.do(Adopt("subscription:t:s", stranger), Adopt("subscription:t:s", team), Adopt("schedule:s"), Adopt("push:q"))
+    log.do(access_keys.RevokeAccessKey(old), publish(), NameSuccessor(old, "D" * 16), NameSuccessor(old, new))
+    log.do(queues.PurgeQueue("q"), publish(), queues.DeleteQueue("q"))
+    log.do(queues.PutQueue("q", QueueSettings(), actor=stranger), publish())
+    log.do(access_keys.RevokeAccessKey(new), access_keys.RevokeAccessKey(admin, keeps_last_key=True))
+    log.do(CopyKeyRights(5, {"D" * 16: grants}, {old: "D" * 16}), CopyKeyRights(4, {}, {}), publish())
+    return log
+
+
 def _key_edits() -> Writer:
     admin, other, edit = "A" * 16, "B" * 16, access_keys.EditAccessKey
     narrow, wide = records.Trust("ci", "project*ref", "7*main"), records.Trust("ci", "project", "7")
@@ -1060,7 +1083,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         backup.GetBackupStatus(),
     )
     yield from (shards.GetShardMap(), shards.GetPlacement(), shards.ListNames(), shards.GetUsedIds())
-    yield ListOwners()
+    yield from (ListOwners(), GetKeyRights(), FindInterruptions())
     yield GetSignOuts("A" * 16)
     yield shards.ListPart(3, queues.ListQueues())
     yield from (ListPushTargets(), GetPushVersion(), *map(GetPushTarget, names(keys.QUEUE_NAMES)))

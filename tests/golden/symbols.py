@@ -29,7 +29,7 @@ from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.summary import digest_of
-from trimaran.storage.records import owners, push, shards, workflows
+from trimaran.storage.records import authorities, owners, push, shards, workflows
 
 __all__ = [
     "LEVEL_MAX",
@@ -131,6 +131,8 @@ STORED = {
     "record: original": records.Original,
     "record: party": records.Registration,
     "record: placement": shards.Placement,
+    "record: authority": authorities.Authority,
+    "record: sponsor": authorities.Sponsor,
     "record: owner": owners.ResourceOwner,
     "record: push target": push.PushTarget,
     "record: queue": records.Queue,

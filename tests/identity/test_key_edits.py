@@ -9,19 +9,14 @@ from tests.api.validated_requests import ask
 from tests.console.visitor import Visitor
 from tests.identity.issuer import SUBJECT
 from tests.identity.trusting_node import ADMIN, AS_ADMIN, KEY, OTHER_SUBJECT, trusting_node
+from tests.storage.harness import at_level
 from tests.stream.peer import bodies, connect, counts, streams_of
-from trimaran.api.access.first_key import keyless_notices
-from trimaran.api.access.key_cache import KeyCache
-from trimaran.api.access.sealing import SealFile
 from trimaran.api.identity.problems import issuer_notices
-from trimaran.api.input.admin_key import AdminKey
 from trimaran.api.input.grants import conditions_of, join_grants, read_grant, read_trust, split_grants, trust_text
 from trimaran.api.input.key_descriptions import describe_key, trust_warnings
 from trimaran.api.stream import streams
-from trimaran.cluster.network.wire import SelfChecks
-from trimaran.storage.operations.quotas import PutQuota
+from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.queries.access_keys import answer
-from trimaran.storage.records import Quota
 
 OWN, OTHER, NARROW = f"k8s:sub={SUBJECT}", f"k8s:sub={OTHER_SUBJECT}", f"k8s[sub={SUBJECT}][ref=main]"
 
@@ -203,24 +198,12 @@ async def test_console_describes_and_edits_a_key_unless_its_form_is_outdated(sit
     assert (await visitor.send(path, form | {"once": "another"})).status == 409
 
 
-@pytest.mark.parametrize(("secret", "elsewhere", "status"), [("secret", "", 409), ("new", "", 204), ("", ADMIN, 409)])
-async def test_revocation_that_a_configured_key_would_undo_is_refused(secret, elsewhere, status):
-    async with keyed_gateway(admin_key=AdminKey(ADMIN, secret) if secret else None) as node:
-        make_key(node, ADMIN, "secret", "admin")
-        node.client.self_checks = lambda: {"n2": SelfChecks(first_key=elsewhere), "n3": None}
-        assert (await ask(node, "DELETE", f"/v1/keys/{ADMIN}", **AS_ADMIN)).status == status
-
-
-async def test_revocation_of_the_last_key_is_reported_until_there_is_another(tmp_path):
-    async def notices():
-        node.client._apply(PutQuota(Quota("a", queues=1)))
-        return [each.code for each in keyless_notices(await cache.current())]
-
+@pytest.mark.parametrize("level", [12, 13])
+async def test_revocation_of_the_last_key_is_refused_until_there_is_another(level):
     async with keyed_gateway() as node:
-        cache = KeyCache(node.client, SealFile(tmp_path / "unused", lambda: None), 1000)
-        for expected in ([], ["authentication-off"]):
-            assert await notices() == expected
-            make_key(node, ADMIN, "secret", "admin")
-            assert await notices() == []
-            assert "This is the last key" in (await Visitor(node, **AS_ADMIN).get("/access")).text
-            await ask(node, "DELETE", f"/v1/keys/{ADMIN}", **AS_ADMIN)
+        node.client.store = at_level(MemoryStore(), level)
+        make_key(node, ADMIN, "secret", "admin")
+        assert (await ask(node, "DELETE", f"/v1/keys/{ADMIN}", **AS_ADMIN))["type"] == "urn:trimaran:last-admin"
+        assert (await ask(node, "GET", "/v1/queues")).status == 401
+        make_key(node, "B" * 20, "secret", "admin")
+        assert (await ask(node, "DELETE", f"/v1/keys/{ADMIN}", **AS_ADMIN)).status == 204

@@ -169,6 +169,8 @@ async def manage_access_keys(site: Site) -> None:
     billing = re.search("TRI[A-Z2-7]{17}", listed)[0]
     page.shows("Edit a key", site.run(Page("access-keys.md").take("Edit a key").replace(KEY_ID, f"{billing} 2>&1")))
 
+    assert "secret" in site.run(page.take("Rotate a key").replace(KEY_ID, billing)).lower()
+
     def reports_unknown_issuer() -> bool:
         return "which no node has" in site.run("trimaran doctor || true")
 

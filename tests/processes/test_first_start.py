@@ -89,14 +89,7 @@ async def test_first_key_stays_revoked_while_another_key_exists(tmp_path):
         assert (status, "this cluster has others" in refusal["detail"]) == (401, True)
         guess = aiohttp.encode_basic_auth(ID, "wrong")
         assert "configured" not in (await cluster.call("n1", "GET", "/v1/keys", Authorization=guess))[1]["detail"]
-
-        await cluster.ok("n1", "DELETE", f"/v1/keys/{made['id']}", Authorization=other)
-
-        async def has_first_key():
-            assert (await cluster.call("n1", "GET", "/v1/keys"))[0] == 401, "the cluster is never open"
-            return (await cluster.call("n1", "GET", "/v1/keys", Authorization=ADMIN))[0] == 200
-
-        await eventually(has_first_key, "the first key is created again")
+        assert (await cluster.call("n1", "DELETE", f"/v1/keys/{made['id']}", Authorization=other))[0] == 409
 
 
 @pytest.mark.extended

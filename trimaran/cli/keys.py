@@ -7,7 +7,6 @@ import socket
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from itertools import zip_longest
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypedDict
@@ -16,10 +15,19 @@ from cyclopts import App, Parameter
 
 from trimaran.api.input.container import in_container
 from trimaran.api.input.grants import join_grants, read_grant, read_trust, split_grants, trust_text
-from trimaran.api.input.key_descriptions import WITHOUT_KEYS, describe_key, trust_warnings
-from trimaran.api.responses import CreatedKeyOut, EditedKeyOut, GrantOut, KeyOut, KeysOut, RotationOut
+from trimaran.api.input.key_descriptions import describe_key, trust_warnings
+from trimaran.api.responses import (
+    AdoptionOut,
+    CreatedKeyOut,
+    EditedKeyOut,
+    GrantOut,
+    KeyOut,
+    KeysOut,
+    RevokedKeyOut,
+    RotationOut,
+)
 from trimaran.cli.terminal import DEFAULT_URL
-from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
+from trimaran.cli.terminal.client import Client, Connect, path_of
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.options import Json
 from trimaran.cli.terminal.output import (
@@ -33,7 +41,7 @@ from trimaran.cli.terminal.output import (
     print_table,
     printable,
 )
-from trimaran.cli.terminal.prompt import SkipWait, wait_for_cancel
+from trimaran.cli.terminal.prompt import Yes
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.saved_key import VARIABLE, check_can_save, save
 
@@ -116,6 +124,9 @@ def create(
         ),
     ] = (),
     note: Annotated[str, Parameter(help="A description of the key's purpose.")] = "",
+    replaces: Annotated[
+        str, Parameter(help="The id of a key whose resources and results the new key takes over. It stays valid.")
+    ] = "",
     save_: Save = False,
     force: Force = False,
     json: bool,
@@ -146,8 +157,12 @@ def create(
     if save_:
         check_can_save(force=force)
     client = connect()
+    if replaces:
+        client.request("GET", path_of("key", replaces))
     created = client.request("POST", "/v1/keys", params, returns=CreatedKeyOut)
     _deliver(created, _in_words(created), ",".join(client.urls), save_, force, json)
+    if replaces:
+        client.request("PUT", path_of("key", replaces, "successor"), {"successor": created["id"]})
     if not json:
         _explain(created)
     for warning in _trust_warnings(created):
@@ -184,7 +199,7 @@ def set_(
     """Change a key's grants, trusts or note in one step, on all nodes. The key keeps its id and its secret.
 
     A grant gives the key a role for some queues. A trust lets holders of certain OIDC tokens use the key. If you
-    remove a right, the command warns of the subscriptions, schedules and push targets that still use that right.
+    remove a right, the subscriptions, schedules and push targets that need it stop, and the command lists them.
 
     ```
     trimaran keys set TRIABCDEFGHIJKLMNOPQ --add-grant consumer:refunds --remove-grant consumer:orders
@@ -217,27 +232,48 @@ def set_(
 
 @keys.command
 @runner
-def revoke(client: Client, key: Key, /, *, yes: SkipWait = False) -> Result:
+def revoke(
+    client: Client,
+    key: Key,
+    /,
+    *,
+    successor: Annotated[str, Parameter(help="The id of a key that takes over, so that nothing stops.")] = "",
+    yes: Yes = False,
+) -> Result:
     """Revoke a key on all nodes. Requests that were already accepted still complete.
 
-    Revoking the last key turns authentication off. In a terminal, the command waits five seconds before it revokes
-    the last key, so that you can cancel with Ctrl-C.
+    The subscriptions, schedules and push targets that run on the key stop, and the command lists them. The last admin
+    key cannot be revoked.
 
     ```
     trimaran keys revoke TRIABCDEFGHIJKLMNOPQ
+    trimaran keys revoke TRIABCDEFGHIJKLMNOPQ --successor TRIQRSTUVWXYZ234567A
     ```
     """
-    path = path_of("key", key)
-    is_last = False
-    # If the node refuses to list the keys, still send the DELETE below. The node will refuse the DELETE too, but the
-    # audit log then records the attempt to revoke the key.
-    with suppress(Refused):
-        is_last = [each["id"] for each in client.request("GET", "/v1/keys", returns=KeysOut)["keys"]] == [key]
-    if is_last:
-        wait_for_cancel(f"This is the last key. Without it, authentication is off: {WITHOUT_KEYS}", yes=yes)
-    client.request("DELETE", path)
-    warnings = [f"warning: that was the last key, so authentication is now off: {WITHOUT_KEYS}"] if is_last else []
-    return Result({"id": key, "revoked": True}, f"key {printable(key)} is revoked", warnings)
+    if successor:
+        client.request("GET", path_of("key", key))
+        client.request("PUT", path_of("key", key, "successor"), {"successor": successor})
+    revoked = client.request("DELETE", path_of("key", key), returns=RevokedKeyOut, yes=yes)
+    warnings = revoked["warnings"] if revoked else []
+    document = {"id": key, "revoked": True} | ({"warnings": warnings} if warnings else {})
+    return Result(document, f"key {printable(key)} is revoked", [f"warning: {printable(each)}" for each in warnings])
+
+
+@keys.command
+@runner
+def adopt(
+    client: Client,
+    resource: Annotated[str, Parameter(help="subscription:TOPIC:NAME, schedule:NAME or push:QUEUE.")],
+    /,
+) -> Result:
+    """Let a subscription, schedule or push target run on the rights of your key. A stopped one runs again.
+
+    ```
+    trimaran keys adopt schedule:nightly
+    ```
+    """
+    adopted = client.request("PUT", path_of("adoption", resource), returns=AdoptionOut)
+    return Result(adopted, f"{printable(resource)} runs on your key")
 
 
 @keys.command

@@ -10,7 +10,6 @@ from itertools import count
 import msgspec
 import structlog
 
-from trimaran.api.access.first_key import keyless_notices
 from trimaran.api.access.key_cache import KeyCache
 from trimaran.api.access.reset import AccessReset
 from trimaran.api.access.seal_check import check_seal_key, describe_seal_keys
@@ -88,7 +87,6 @@ class SelfChecker:
         config = self._config
         notices += await asyncio.to_thread(self._tls_files.notices)
         notices += await asyncio.to_thread(self._check_restart)
-        notices += keyless_notices(key_set)
         notices += issuer_notices(self._issuers, config.node, keys, client.shard_0.self_checks())
         seal_keys = describe_seal_keys(seal)
         if derives:
@@ -104,7 +102,6 @@ class SelfChecker:
             issuers=describe_issuers(self._issuers),
             seal_keys=seal_keys,
             number=next(self._numbers),
-            first_key=self._ring.restored_id(),
             exposed_files=await asyncio.to_thread(find_exposed_files, config, seal.path),
         )
         client.publish_self_checks(msgspec.structs.replace(checks, notices=notices, storage_keys=storage_keys))

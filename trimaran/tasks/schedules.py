@@ -133,13 +133,17 @@ async def _read(client: BaseClient, name: str) -> dict[str, Any]:
 
 
 async def _store(client: BaseClient, name: str, request: dict[str, Any], stored: dict[str, Any]) -> None:
-    """Write a schedule to the cluster if it differs from `stored`, the version that the cluster has now.
+    """Write a schedule to the cluster if it differs from `stored`, the version that the cluster has now. Else adopt it.
 
     The stored values of `paused` and `catch_up` are kept, because an operator may have set them.
     """
     if differences(stored, request):
         kept = {field: stored[field] for field in ("paused", "catch_up") if field in stored}
         await client.nodes.request("PUT", f"/v1/schedules/{name}", request | kept, by_program=True)
+    else:
+        # The key may lack the right to send, and a node of the last release lacks the route.
+        with suppress(AccessDenied, NotFound):
+            await client.nodes.request("PUT", f"/v1/adoptions/schedule:{name}")
 
 
 def periodic_task(stored: dict[str, Any]) -> str:

@@ -67,6 +67,7 @@ async def subscribe(call: Call, request: shapes.Subscribe) -> shapes.Subscriptio
         if outcome.code != refusals.SUBSCRIPTION_CHANGED:
             raise refused(outcome)
         check_unchanged(attributes_of(await find_subscription(call, topic, name)), attributes)
+        await http_subscriptions.adopt(call, topic, name)
     return shapes.SubscriptionArn(subscription_arn=arn)
 
 

@@ -15,12 +15,12 @@ from trimaran.api.access.sealing import SealError
 from trimaran.api.access.signing import certificate_path
 from trimaran.api.gateway.context import CONTEXT
 from trimaran.api.gateway.message_options import check_text
-from trimaran.api.gateway.submit import router_of, submit
+from trimaran.api.gateway.submit import submit
 from trimaran.api.http.fields import Time, describe, text
-from trimaran.api.http.problem import SERVER, Problem, invalid
+from trimaran.api.http.problem import SERVER, Problem, invalid, refused
 from trimaran.api.http.request import RequestBody, read, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.admin.removed_rights import warnings_after_edit
+from trimaran.api.native.admin.removed_rights import stopped_by, warnings_after_edit
 from trimaran.api.openapi.examples import AT, EXAMPLE_KEY_ID, Example
 from trimaran.api.openapi.route import KEY, Route, Section
 from trimaran.storage.limits import (
@@ -35,6 +35,8 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey, EditAccessKey, ListAccessKeys, RevokeAccessKey
+from trimaran.storage.operations.authorities import NameSuccessor
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records import AccessKey, KeyGrant, Trust
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import ADMIN, ALL_QUEUES, CONDITION_SEPARATOR, ISSUER_NAME, KEY_ID, ROLES, is_grant_pattern
@@ -162,8 +164,20 @@ class EditedKeyOut(KeyOut):
     """An access key after an edit."""
 
     warnings: Annotated[
-        list[str], describe("The resources that still use a removed right, each with the command that ends it.")
+        list[str], describe("The resources that have stopped, and the dead-letter settings that use a removed right.")
     ]
+
+
+class RevokedKeyOut(msgspec.Struct):
+    """A revocation that has stopped resources."""
+
+    warnings: Annotated[list[str], describe("The resources that have stopped, each with the commands that decide.")]
+
+
+class SuccessorIn(RequestBody):
+    """The key that takes over from another."""
+
+    successor: Annotated[str, msgspec.Meta(pattern=f"^{KEY_ID.pattern}$"), describe("The id of an existing key.")]
 
 
 class KeysOut(msgspec.Struct):
@@ -313,15 +327,22 @@ async def get_key(request: web.Request) -> web.Response:
 
 
 async def revoke_key(request: web.Request) -> web.Response:
-    """Revoke an access key. Revoking the last one turns authentication off."""
+    """Revoke an access key, unless it is the last admin key. The response has a body if resources have stopped."""
     key_id = _key_id(request)
-    restored = [each.first_key for each in router_of(request).shard_0.self_checks().values() if each is not None]
-    restored.append(request.config_dict[KEYS].restored_id())
-    if key_id in restored and [key.id for key in await _keys(request)] == [key_id]:
-        detail = f"{key_id} is the only key, and a node's configured first key, so its secret would stay valid."
-        remedy = "Create another admin key first: trimaran keys create --role admin."
-        raise Problem(409, "configured-key", "A node would create this key again", detail, remedy=remedy)
-    await submit(request, RevokeAccessKey(key_id))
+    if [key.id for key in await _keys(request)] == [key_id]:  # the rule checks this only from level 13 on
+        raise refused(Refused(refusals.LAST_ADMIN))
+    await submit(request, RevokeAccessKey(key_id, keeps_last_key=True))
+    if warnings := await stopped_by(request, key_id):
+        return respond(request, RevokedKeyOut(warnings))
+    return web.Response(status=204, headers={"Server": SERVER})
+
+
+async def name_successor(request: web.Request) -> web.Response:
+    """Let another key take over a key's resources, and read the results of its messages. The key may be revoked."""
+    operation = NameSuccessor(_key_id(request), (await read(request, SuccessorIn)).successor)
+    if not operation.is_valid:
+        raise invalid("$.successor", "expected the id of another key", "Use an id that `trimaran keys` lists.")
+    await submit(request, operation)
     return web.Response(status=204, headers={"Server": SERVER})
 
 
@@ -380,8 +401,10 @@ ROUTES = Section.ACCESS.routes(
     Example(_KEY_PATH, response=_KEY, is_run=False),
     Route("PATCH", "/v1/keys/{key}", edit_key, Right.ADMINISTER, KeyEditIn, {200: EditedKeyOut}, [KEY]),
     Example(_KEY_PATH, {"grants": [_GRANT], "revision": 0}, 200, {**_KEY, "revision": 1, "warnings": []}, is_run=False),
-    Route("DELETE", "/v1/keys/{key}", revoke_key, Right.ADMINISTER, None, {204: None}, [KEY]),
+    Route("DELETE", "/v1/keys/{key}", revoke_key, Right.ADMINISTER, None, {200: RevokedKeyOut, 204: None}, [KEY]),
     Example(_KEY_PATH, status=204, is_run=False),
+    Route("PUT", "/v1/keys/{key}/successor", name_successor, Right.ADMINISTER, SuccessorIn, {204: None}, [KEY]),
+    Example(f"{_KEY_PATH}/successor", {"successor": "TRIQRSTUVWXYZ234567A"}, 204, is_run=False),
     Route("POST", "/v1/cluster/signing-key", rotate_signing_key, Right.ADMINISTER, RotationIn, {200: RotationOut}),
     Example("/v1/cluster/signing-key", {"drop_old": False}, 200, {"certificate_path": _CERTIFICATE}, is_run=False),
 )

@@ -52,7 +52,7 @@ async def reads_failures(request: web.Request, queues: list[str], messages: Iter
     for queue, message_id in messages:
         if not message_id or client.level_for(queue) < SENDERS_LEVEL:
             continue
-        query = GetSender(queue, message_id)
+        query = GetSender(queue, message_id, grant.owner)
         found = None
         if request.query.get("consistency") == "local":
             found = (await continue_local_read(request, query)).outcome

@@ -27,6 +27,7 @@ from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import Queues, visible_queues
 from trimaran.api.native.problems.backups import backup_problems, missing_backups, needs_backups, read_backup_status
 from trimaran.api.native.problems.descriptions import backlog
+from trimaran.api.native.problems.interruptions import interruption_problems
 from trimaran.api.native.problems.push import allow_list_problems, target_problems, visible_targets
 from trimaran.api.native.problems.quotas import quota_problems
 from trimaran.api.native.problems.stuck import StuckWork, has_old_backlog, visible_stuck_work
@@ -262,6 +263,7 @@ async def find_problems(request: web.Request, limit: int) -> Problems:
         backup_status = await read_backup_status(request)
         targets = await visible_targets(request)
         full_quotas = await quota_problems(request, queues)
+        interruptions = await interruption_problems(request)
         signing_problems = await request.config_dict[CONTEXT].signing_keys.problems()
     except ClusterError as error:
         return without_queues(request.config_dict[CLIENT], error)
@@ -279,6 +281,7 @@ async def find_problems(request: web.Request, limit: int) -> Problems:
     problems.add(list(_unenforced_policies(queues.expecting_denial)))
     problems.add(list(allow_list_problems(request.config_dict[CLIENT], has_targets=bool(targets))))
     problems.add(check_against_targets(request.config_dict[CONTEXT].seal_file, targets))
+    problems.add(interruptions)
     problems.push_targets = targets
     of_targets = list(target_problems(targets))
     failing = _with_failing_target(of_targets)

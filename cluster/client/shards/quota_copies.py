@@ -21,6 +21,11 @@ recovery can shorten the log, and the data shards ignore a version below the one
 """
 
 
+def copy_version(recoveries: int, index: int) -> int:
+    """Return the version of the keys and quotas as of a log index of shard 0."""
+    return recoveries << _INDEX_BITS | index
+
+
 class QuotaCopier:
     """Remembers what each shard has reported and was sent, so that an idle cluster adds no Raft log entries."""
 
@@ -40,7 +45,7 @@ class QuotaCopier:
         """The latest copy that each shard has accepted, and its recovery count at the time."""
 
     def _version(self, index: int) -> int:
-        return self._recovery_count(0) << _INDEX_BITS | index
+        return copy_version(self._recovery_count(0), index)
 
     def _has(self, shard: int, copy: CopyQuotas) -> bool:
         return self._sent.get(shard) == (copy, self._recovery_count(shard))

@@ -18,6 +18,7 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.operations.command import Command, Done, distinct
 from trimaran.storage.operations.traits import Scope, management_traits
+from trimaran.storage.records.authorities import Actor
 from trimaran.storage.records.push import PushSettings, PushTarget, TargetState
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.roles import TOPICS
@@ -48,6 +49,7 @@ class PutPushTarget(Command["PushTargetPut"], frozen=True, tag=170):
     """True if an application declares this push target in its code, and False if an operator sets the target. The value
     is recorded as the target's owner (`storage.records.owners`).
     """
+    actor: Actor | None = None
 
     @property
     def is_valid(self) -> bool:
@@ -68,6 +70,7 @@ class ResumePushTarget(Command["PushTargetPut"], frozen=True, tag=172):
     traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
+    actor: Actor | None = None
 
 
 class ReportPushHealth(Command[Done], frozen=True, tag=173):
@@ -106,6 +109,7 @@ class PutHttpSubscription(Command["PushTargetPut"], frozen=True, tag=174):
     rate: Rate | None = None
     owner: str = ""
     """The access key whose quota the queue uses; empty if there is none."""
+    actor: Actor | None = None
 
     def applied_to(self, settings: QueueSettings) -> QueueSettings:
         """Return the queue's settings after this operation."""

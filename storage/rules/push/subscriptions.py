@@ -48,6 +48,8 @@ def put_http_subscription(work: UnitOfWork, operation: PutHttpSubscription) -> O
         *(topic.name, operation.name, name, PENDING_PATTERN if base.is_pending else "#"),
         *(operation.filter, operation.filter_on, operation.enveloped),
         dead_letter_queue=operation.dead_letter_queue,
+        # A change, such as that of the topic's delivery policy, is no decision about the URL.
+        actor=operation.actor if old is None else None,
     )
     put_subscription(work, put)
     return PushTargetPut(store_target(work, replace(base, settings=operation.settings, health=Health())), old is None)

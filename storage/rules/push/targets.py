@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from trimaran.storage import keys, records
+from trimaran.storage.authorities import of_push_target
 from trimaran.storage.levels import PUSH_LEVEL
 from trimaran.storage.lookup import find_push_target
 from trimaran.storage.operations.command import Done
@@ -31,7 +32,7 @@ from trimaran.storage.records.push import Health, PushTarget
 from trimaran.storage.rules.push.subscriptions import confirm, put_http_subscription
 from trimaran.storage.rules.push_versions import remove_target, store_target
 from trimaran.storage.subscription_queues import is_subscription_queue
-from trimaran.storage.work import activity, owners
+from trimaran.storage.work import activity, authorities, owners
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -55,6 +56,7 @@ def apply(work: UnitOfWork, operation: PushOperation | ReportPushHealth) -> Outc
             remove_target(work, operation.queue)
             activity.touch(work, queue)
         case ResumePushTarget():
+            authorities.resume(work.state, of_push_target(operation.queue), operation.actor)
             return PushTargetPut(store_target(work, replace(target, health=Health())), created=False)
         case _ if operation.version != target.version:
             return Refused(PUSH_TARGET_CHANGED)
@@ -72,6 +74,9 @@ def _put(work: UnitOfWork, operation: PutPushTarget, old: PushTarget | None) -> 
     new = replace(base, settings=operation.settings, health=base.health if operation.keeps_health else Health())
     if old is None:
         owners.changed(work.state, f"push:{operation.queue}", None, {}, by_program=operation.by_program)
+    if not operation.keeps_health:  # a rotation of the signing secret is no decision about the URL
+        is_changed = old is None or old.settings.endpoint != new.settings.endpoint
+        authorities.declare(work.state, of_push_target(operation.queue), operation.actor, is_changed=is_changed)
     return PushTargetPut(store_target(work, new), created=old is None)
 
 

@@ -13,6 +13,7 @@ from tests.manual.pages import code_blocks
 CREATE_APPLICATION = commands("deploy.md", "5. Connect an application", "keys create")
 TRY_APPLICATION = commands("deploy.md", "5. Connect an application", "APP_ID")
 MANAGE_KEYS = commands("access-keys.md", "Create, list and revoke keys")
+ROTATE_KEY = commands("access-keys.md", "Rotate a key")
 AUTHENTICATE = commands("access-keys.md", "Authenticate")
 QUOTAS = commands("quotas.md", "Set a quota")
 FIND = commands("console.md", "Finding messages")
@@ -51,6 +52,38 @@ async def manage_and_monitor(life: Life) -> None:
     await site.run(DOCTOR, codes=(0, 1))  # the applications have dead letters
     await site.run(FIND, {"mails": "urgent"}, codes=(0, 1))  # 1 if nothing matches
     await site.run("trimaran queues delete orders --yes")
+
+
+@procedure(weight=0.5)
+async def replace_keys(life: Life) -> None:
+    """A rotation and a deployment with a new key stop nothing. A revocation without either does."""
+    site, name = life.site, f"rotated{life.rng.getrandbits(32)}"
+    grants = f"--grant 'manager:{name}*'"
+    file = (
+        f"[queues.{name}]\n[topics.{name}]\n[topics.{name}.subscriptions.all]\nqueue = '{name}'\n"
+        f"[schedules.{name}]\nqueue = '{name}'\ncron = '0 0 1 1 *'\nmessage = {{ body = 'new year' }}"
+    )
+
+    async def deploy() -> str:
+        key = created_key(await site.run(f"trimaran keys create {grants}"))
+        await site.run(f"TRIMARAN_KEY={key} trimaran apply - <<'END'\n{file}\nEND")
+        return key.partition(":")[0]
+
+    async def revoke(key_id: str, *, stops: bool) -> None:
+        output = await site.run(f"trimaran keys revoke {key_id} 2>&1\ntrimaran publish {name} {key_id}")
+        has_arrived = key_id in await site.run(f"trimaran message list {name} --json")
+        if (output.count("is stopped"), has_arrived) != (2 if stops else 0, not stops):
+            raise Violation(f"a revocation has stopped the wrong resources: {output}")
+
+    first = await deploy()
+    second = await deploy()
+    await revoke(first, stops=False)
+    replacements = {"TRIABCDEFGHIJKLMNOPQ": second, "--grant consumer:orders": grants}
+    third = created_key(await site.run(ROTATE_KEY, replacements)).partition(":")[0]
+    await revoke(second, stops=False)
+    await revoke(third, stops=True)
+    await site.run("\n".join(f"trimaran {kind} delete {name} --yes" for kind in ("topics", "queues")))
+    await site.run(f"trimaran schedules delete {name}")
 
 
 @procedure()

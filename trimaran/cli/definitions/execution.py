@@ -25,6 +25,7 @@ DEAD_LETTER_DEPTH_MAX = 16
 a chain may form a cycle.
 """
 _KINDS = ("queue", "topic", "subscription", "schedule", "push")
+_ADOPTED_KINDS = ("subscription", "schedule", "push")
 _OUTDATED = {
     "queue-changed": "messages have arrived since the plan was made, so the queue was kept. Stop its producers",
     "queue-exists": "the queue was created after the plan was made",
@@ -44,6 +45,7 @@ def execute(client: Client, plan: Plan, secrets: dict[str, str]) -> None:
         print_stderr(f"Stopped after {progress.done:,} of {total}. The next apply continues there.")
         raise
     _record_owners(client, plan)
+    _adopt(client, plan)
 
 
 def _record_owners(client: Client, plan: Plan) -> None:
@@ -61,6 +63,22 @@ def _record_owners(client: Client, plan: Plan) -> None:
 
     owners = plan.new_owners()
     Progress("owners recorded", len(owners)).run(record, owners.items())
+
+
+def _adopt(client: Client, plan: Plan) -> None:
+    """Let the file's unchanged subscriptions, schedules and push targets run on this access key too."""
+
+    def adopt(resource: Resource) -> None:
+        try:
+            client.request("PUT", path_of("adoption", resource.identifier))
+        except Refused as refused:
+            # The key may be read-only (403). The resource may be gone, or the node may run the last release (404).
+            if refused.status not in (403, 404):
+                raise CommandError(f"{dotted(resource.table)}: {refused}") from refused
+
+    changed = {change.resource for change in plan.changes}
+    unchanged = [each for each in plan.defined if each.kind in _ADOPTED_KINDS and each not in changed]
+    Progress("resources adopted", len(unchanged)).run(adopt, unchanged)
 
 
 def _stage(plan: Plan, change: Change) -> tuple[int, int, int]:

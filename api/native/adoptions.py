@@ -1,0 +1,43 @@
+"""The route by which an access key adopts a subscription, a schedule or a push target (`storage.authorities`)."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+from aiohttp import web
+
+from trimaran.api.gateway.submit import router_of, submit, submitter_of
+from trimaran.api.http.fields import describe
+from trimaran.api.http.problem import invalid
+from trimaran.api.http.request import respond
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import KEY, Route, Section
+from trimaran.storage.levels import AUTHORITIES_LEVEL
+from trimaran.storage.operations.authorities import Adopt
+from trimaran.storage.rights import Right
+
+
+class AdoptionOut(msgspec.Struct):
+    """A resource that runs on the rights of the request's key."""
+
+    resource: str
+    changed: Annotated[bool, describe("False if it did so already, or if the cluster records no keys.")]
+
+
+async def adopt(request: web.Request) -> web.Response:
+    """Let a subscription, schedule or push target run on this key's rights too. A stopped one runs again."""
+    operation = Adopt(request.match_info["resource"])
+    if not operation.is_valid:
+        remedy = "Write subscription:TOPIC:NAME, schedule:NAME or push:QUEUE."
+        raise invalid("resource", "this does not identify a resource that runs on a key", remedy)
+    if router_of(request).level_for(operation.resource_names[0]) < AUTHORITIES_LEVEL:
+        submitter_of(request).authorize(operation)
+        return respond(request, AdoptionOut(operation.resource, changed=False))
+    return respond(request, AdoptionOut(operation.resource, (await submit(request, operation)).outcome.changed))
+
+
+ROUTES = Section.OWNERS.routes(
+    Route("PUT", "/v1/adoptions/{resource}", adopt, Right.MANAGE, None, {200: AdoptionOut}, [KEY]),
+    Example("/v1/adoptions/schedule:digest", response={"resource": "schedule:digest", "changed": False}),
+)

@@ -1,0 +1,75 @@
+"""Finds the subscriptions, schedules and push targets that are stopped, and the subscriptions that miss messages."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from aiohttp import web
+
+from trimaran.api.access.authentication import GRANT
+from trimaran.api.gateway.submit import router_of
+from trimaran.api.native.overview.queue_table import Cached
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.router import SIDE_TIMEOUT_MS, ShardRouter
+from trimaran.cluster.diagnosis.problems import Finding, finding
+from trimaran.storage.base.wording import counted
+from trimaran.storage.operations.authorities import FindInterruptions, Interruption, Interruptions
+from trimaran.storage.operations.entry import Outcome
+from trimaran.storage.operations.owners import kind_of, name_of
+from trimaran.storage.rights import Right
+
+INTERRUPTIONS = web.AppKey("interruptions", Cached[list[Interruption]])
+_KINDS = {
+    "subscription": ("subscription {1} of the topic {0}", "trimaran topics unsubscribe {0} {1}"),
+    "schedule": ("schedule {0}", "trimaran schedules delete {0}"),
+    "push": ("push target of {0}", "trimaran push delete {0}"),
+}
+"""For each kind of resource: its description, and the command that deletes it."""
+
+
+async def read_interruptions(ask: Callable[[FindInterruptions], Awaitable[Outcome]]) -> list[Interruption]:
+    """Read all pages of one shard. Raises `ClusterError`."""
+    found = list[Interruption]()
+    after: bytes | None = b""
+    while after is not None and isinstance(page := await ask(FindInterruptions(after)), Interruptions):
+        found += page.found
+        after = page.after
+    return found
+
+
+async def interruption_problems(request: web.Request) -> list[Finding]:
+    """Return the findings that the request's key may see, as recently read from this node. Raises `ClusterError`."""
+    router = router_of(request)
+    found = await request.config_dict[INTERRUPTIONS].get(partial(_read_locally, router))
+    may = request[GRANT].may
+    return [describe(each) for each in found if may(Right.LOOK, name_of(each.resource), kind_of(each.resource))]
+
+
+async def _read_locally(router: ShardRouter) -> list[Interruption]:
+    async def ask(shard: int, query: FindInterruptions) -> Outcome:
+        try:
+            return (await router.read_local_in(shard, query, timeout_ms=SIDE_TIMEOUT_MS)).outcome
+        except ClusterError:
+            if not shard:
+                raise
+            return Interruptions([])  # a data shard that does not respond has a finding of its own
+
+    return [each for shard in router.shards_with_authorities for each in await read_interruptions(partial(ask, shard))]
+
+
+def describe(interruption: Interruption) -> Finding:
+    """Return the finding for an interruption."""
+    resource = interruption.resource
+    kind, *names = resource.split(":")
+    subject, deletion = (each.format(*names) for each in _KINDS[kind])
+    keys = ", ".join(interruption.keys)
+    if interruption.cause == "missed":
+        missed = counted(interruption.missed, "message")
+        what = f"The {subject} has missed {missed} that the queue {interruption.queue} could not take"
+        return finding("subscription-missed-messages", what, resource=resource)
+    if interruption.cause == "new-queue":
+        cause = f"its queue {interruption.queue} is new, and was created by {keys}, which may not read these messages"
+    else:
+        cause = f"it ran on the rights of {keys}, and those have ended"
+    return finding("resource-stopped", f"The {subject} is stopped: {cause}", resource=resource, deletion=deletion)
