@@ -41,7 +41,7 @@ class Location(NamedTuple):
     size: int
 
 
-def ranges(block: BlockSlice) -> list[Range]:
+def ranges(block: BlockSlice, near_bytes: int = NEAR_BYTES) -> list[Range]:
     """Return the byte ranges that are read for the messages of `block`: their table rows and their data.
 
     Reading any part of `block` stays within one of these ranges, because the gap between the rows and the data of a
@@ -49,7 +49,7 @@ def ranges(block: BlockSlice) -> list[Range]:
     """
     rows_place = block.offset + ROW_BYTES * block.first
     rows_bytes = ROW_BYTES * block.count
-    if block.place - rows_place - rows_bytes <= NEAR_BYTES:
+    if block.place - rows_place - rows_bytes <= near_bytes:
         return [(rows_place, block.place + block.size - rows_place)]
     return [(rows_place, rows_bytes), (block.place, block.size)]
 
@@ -116,13 +116,16 @@ def locations_of(chunks: Iterable[Chunk]) -> set[Location]:
     return found
 
 
-def live_ranges_of(chunks: Iterable[Chunk]) -> list[Range]:
-    """Return the byte ranges of a log entry that `chunks` still need, sorted and disjoint."""
+def live_ranges_of(chunks: Iterable[Chunk], near_bytes: int = NEAR_BYTES) -> list[Range]:
+    """Return the byte ranges of a log entry that `chunks` still need, sorted and disjoint.
+
+    They include the gaps that reads span, which may hold removed messages. With `near_bytes` 0, they do not.
+    """
     needed: list[Range] = []
     for chunk in chunks:
         for first, end in _runs(chunk):
             for block in slice_blocks(chunk, first, end - first):
-                needed += ranges(block)
+                needed += ranges(block, near_bytes)
     joined: list[Range] = []
     for offset, size in sorted(needed):
         if joined and offset <= sum(joined[-1]):

@@ -25,7 +25,7 @@ from typing import Literal, NamedTuple, TypeVar
 import msgspec
 
 from trimaran.cluster.backup.destination import Destination
-from trimaran.cluster.backup.errors import DamagedObjectError
+from trimaran.cluster.backup.errors import DamagedObjectError, PermanentError
 from trimaran.cluster.backup.objects import Codec
 from trimaran.storage.base.background import UNTHROTTLED, BackgroundTask
 
@@ -59,6 +59,8 @@ class BodiesRef(msgspec.Struct, frozen=True):
     after: int
     upto: int
     stored: ObjectRef
+    read_ms: int = 0
+    """When the object was uploaded, or last verified (`cluster.backup.rereading`)."""
 
 
 class Snapshot(msgspec.Struct, frozen=True):
@@ -198,7 +200,11 @@ class Catalog:
         if (error := self.check_size(ref, None if stored is None else len(stored))) is not None:
             raise error
         assert stored is not None
-        return self.codec.decode(ref.path, stored, self._location(ref.path))
+        try:
+            return self.codec.decode(ref.path, stored, self._location(ref.path))
+        except PermanentError as error:
+            # An object has the key and the format of the manifest that lists it, and that manifest was readable.
+            raise DamagedObjectError(self._location(ref.path), "fails verification: its header was altered") from error
 
     def check_size(self, ref: ObjectRef, size: int | None) -> DamagedObjectError | None:
         """Return the error for an object that was found with `size` bytes or not at all, or None if that is right."""

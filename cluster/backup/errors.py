@@ -26,8 +26,8 @@ class DamagedObjectError(BackupError):
 
     def __init__(self, location: str, finding: str) -> None:
         super().__init__(
-            f"{location} {finding}. Put back an intact copy, or choose another point with --at. If it has no copy, "
-            "delete it: the next backup then uploads everything that it needs again"
+            f"{location} {finding}. Put back an intact copy, or choose another point with --at. Later backups "
+            "replace the object within a day, or at once if you delete it"
         )
         self.finding = f"{location} {finding}"
 

@@ -35,6 +35,7 @@ from trimaran.cluster.replica.identity import STAGING, IdentityError, claim_dire
 from trimaran.cluster.replica.shards.layout import FILE as LAYOUT_FILE
 from trimaran.cluster.replica.shards.layout import Layout, directory_of, stored_replicas, write_layout
 from trimaran.cluster.replica.side_files import write_members
+from trimaran.cluster.replica.skipped_ids import id_gap
 from trimaran.storage import machine
 from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.digests import WHOLE, digest_span
@@ -58,12 +59,6 @@ from trimaran.storage.queries import access_keys
 from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.records import AccessKey
 
-IDS_PER_MS = 1000
-"""Message ids that are skipped for each millisecond since the point. No queue issues them that fast."""
-
-CLOCK_MARGIN_MS = 3_600_000
-"""Added to the time since the point, in case this machine's clock is behind the old cluster's."""
-
 ALLOWED_FILES = frozenset({STAGING, "lost+found", "seal.key"})
 """Names that a data directory may contain and still count as empty."""
 
@@ -73,23 +68,49 @@ ENTRIES_PER_COMMIT = 256
 _decode_entries = msgspec.msgpack.Decoder(list[tuple[int, bytes]]).decode
 
 
-def find_damage(catalog: Catalog, point: Point, shards: Iterable[int] | None = None) -> list[DamagedObjectError]:
-    """Return an error for each object of a point that is missing or has the wrong size. Raises `BackupError`."""
-    try:
-        logs = catalog.logs_of(point)
-        refs = [ref for shard in shards or logs for ref in _objects(catalog.snapshot(point, shard), logs[shard])]
-    except DamagedObjectError as error:
-        return [error]
+def find_damage(catalog: Catalog, point: Point, progress: Progress) -> list[DamagedObjectError]:
+    """Read and verify every object that a restore of the point needs. Return an error for each damaged one.
+
+    Raises `BackupError`, also if this release cannot restore the point.
+    """
+
+    def check(ref: ObjectRef) -> DamagedObjectError | None:
+        try:
+            catalog.read(ref)
+        except DamagedObjectError as error:
+            return error
+        return None
+
+    _check_level(point.level)
+    refs = _objects_of(catalog, point, point.shard_numbers)
+    damage = []
+    for done, error in enumerate(in_parallel(check, refs)):
+        progress("verifying", 100 * done // len(refs))
+        if error is not None:
+            damage.append(error)
+    return damage
+
+
+def _check_sizes(catalog: Catalog, point: Point, shards: Iterable[int]) -> None:
+    """Raise `DamagedObjectError` if an object is missing or has the wrong size, without downloading it."""
+    refs = _objects_of(catalog, point, shards)
     sizes: dict[str, int] = {}
     for folder in {ref.path.rpartition("/")[0] for ref in refs}:
         sizes |= catalog.destination.sizes(folder)
-    return [found for ref in refs if (found := catalog.check_size(ref, sizes.get(ref.path))) is not None]
+    for ref in refs:
+        if (error := catalog.check_size(ref, sizes.get(ref.path))) is not None:
+            raise error
+
+
+def _objects_of(catalog: Catalog, point: Point, shards: Iterable[int]) -> list[ObjectRef]:
+    logs = catalog.logs_of(point)
+    return [ref for shard in shards for ref in _objects(catalog.snapshot(point, shard), logs[shard])]
 
 
 def was_encrypted(catalog: Catalog, point: Point) -> bool:
     """Whether a point was taken from encrypted storage. Raises `BackupError`."""
     with unless_pruned(catalog, point):
-        return Trailer(catalog.snapshot(point).state_bytes).has_key
+        return point.requires_encryption or Trailer(catalog.snapshot(point).state_bytes).has_key
 
 
 def _objects(snapshot: Snapshot, log: list[ObjectRef]) -> list[ObjectRef]:
@@ -145,8 +166,7 @@ def restore(
     check_empty(data)
     staging = data / STAGING
     with _explained(data), unless_pruned(restoration.catalog, restoration.point):
-        if damage := find_damage(restoration.catalog, restoration.point, restoration.shards_on(node)):
-            raise damage[0]
+        _check_sizes(restoration.catalog, restoration.point, restoration.shards_on(node))
         new_folders = [folder for folder in (data, *data.parents) if not folder.exists()]
         ensure_private_folder(data)
         for folder in new_folders:
@@ -377,8 +397,7 @@ def _found_shard(store: DiskStore, restoration: Restoration, shard: int, layout:
             apply(CleanUpSplit())
             store.commit(store.last_index)
             store.begin()
-    id_gap = IDS_PER_MS * (max(0, restoration.began_ms - at_ms) + CLOCK_MARGIN_MS)
-    apply(MarkRestored(id_gap, restoration.without_keys, at_ms))
+    apply(MarkRestored(id_gap(at_ms, restoration.began_ms), restoration.without_keys, at_ms))
     if shard:
         # Without this mark, `prepare_store` would mistake the restored store for a new one.
         store.set_meta(ADOPTED_META, layout.cluster.encode())

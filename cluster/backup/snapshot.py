@@ -2,7 +2,7 @@
 
 Bodies are uploaded as they arrive. The state is spooled to a temporary file, because a source discards its copy if the
 receiver pauses for long. The last batches of bodies are spooled too. They contain recent entries whole, so the state
-decides which of those are uploaded. It also decides which body objects of the previous snapshot are still needed.
+decides which parts of those are uploaded. It also decides which earlier body objects are still needed.
 
 Spooled bodies are encrypted with a key that exists only in this process, as does the key of an encrypted state.
 """
@@ -169,14 +169,13 @@ class _Installer:
             raise BackupError(f"the state is damaged: {error}; run trimaran doctor") from error
 
     def upload_spooled(self, state: SnapshotReader) -> Iterator[None]:
-        """Upload the spooled entries that the state needs. Yields after each batch."""
+        """Upload what the state needs of the spooled entries. Yields after each batch."""
         for after, upto, offset, size in self._spooled:
             with _spool_errors():
                 data = self._spool_cipher.decrypt(b"", os.pread(self._bodies_file.fileno(), size, offset))
             if data is None:
                 raise BackupError(f"spooled bodies are damaged: check the disk of {tempfile.gettempdir()}")
-            entries = decode_partial_entries(data)
-            if live := [entry for entry in entries if state.has_live_entry(entry.index, entry.index)]:
+            if live := list(state.live_parts(decode_partial_entries(data))):
                 self._upload(after, min(upto, self.applied[0]), encode_partial_entries(live))
             yield
 
@@ -228,7 +227,7 @@ def take_snapshot(
             for _ in installer.upload_spooled(state):
                 feed.receive(0)
             stored = uploads.finish()
-            bodies = [BodiesRef(after, upto, stored[path]) for after, upto, path in sorted(installer.uploaded)]
+            bodies = [BodiesRef(after, upto, stored[path], now_ms) for after, upto, path in sorted(installer.uploaded)]
             needed = []
             for each in [*(previous.bodies if previous is not None else ()), *bodies]:
                 if state.has_live_entry(each.after + 1, each.upto):

@@ -31,6 +31,7 @@ from trimaran.cluster.backup.objects import Codec
 from trimaran.cluster.backup.point_times import in_order, split_cluster_time
 from trimaran.cluster.backup.probe import probe
 from trimaran.cluster.backup.prune import prune
+from trimaran.cluster.backup.rereading import reread
 from trimaran.cluster.backup.shard_reader import ShardReader
 from trimaran.cluster.backup.snapshot import take_snapshot
 from trimaran.cluster.backup.space import SpaceCheck, no_check
@@ -339,9 +340,12 @@ class Writer:
             for bodies in previous.bodies:
                 if (error := catalog.check_size(bodies.stored, sizes.get(bodies.stored.path))) is not None:
                     raise error
+            if abs(leader.clock_ms - previous.full_ms) >= FULL_INTERVAL_MS:
+                return None
+            # Receiving raises if the process must stop.
+            return reread(catalog, previous, leader.clock_ms, lambda: self._reader(shard).feed.receive(0))
         except DamagedObjectError as error:
             raise NotReusableError(error.finding) from error
-        return previous if abs(leader.clock_ms - previous.full_ms) < FULL_INTERVAL_MS else None
 
     def _commit(self, point: Point) -> None:
         if not self._catalog.create_point(point):

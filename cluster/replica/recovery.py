@@ -12,7 +12,8 @@ old cluster.
 
 The whole log is kept, including entries that are not known to be committed: most of them were acknowledged, and none of
 the others was reported as refused. The recovery is a membership entry that is appended after them, so it takes effect
-immediately and is committed like any other entry.
+immediately and is committed like any other entry. An entry before it skips the message ids that the lost writes may
+have used (`cluster.replica.skipped_ids`).
 
 Only one node is recovered, because two survivors that were recovered separately would form two clusters. The node with
 the newest log becomes the cluster. The others join it with empty directories and new names.
@@ -23,6 +24,7 @@ A cluster with shards is recovered shard by shard instead, and keeps its id (`cl
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -40,6 +42,7 @@ from trimaran.cluster.replica.known_damage.lost_writes import describe_loss, wri
 from trimaran.cluster.replica.shards.founding import is_copy
 from trimaran.cluster.replica.shards.layout import Layout, directory_of, read_layout
 from trimaran.cluster.replica.side_files import read_damage_record, read_members, remove_damage_record, write_members
+from trimaran.cluster.replica.skipped_ids import operations_after_recovery
 from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.disk import STATE, lock_directory
 from trimaran.storage.base.protocols import DamageError, StorageFailure, Store
@@ -50,7 +53,7 @@ from trimaran.storage.database.lmdb_verification import verify_file
 from trimaran.storage.database.migration import needs_migration
 from trimaran.storage.database.store_directory import store_codec
 from trimaran.storage.dates import read_calendar
-from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry
+from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry, encode_entry, encode_item
 from trimaran.storage.operations.shards.operations import PutShardMap
 from trimaran.storage.placement import read_shard_map
 from trimaran.storage.queries.summary import clock_ms
@@ -114,9 +117,14 @@ def _alone(before: Membership, node: str, address: str, cluster: str) -> Members
 
 
 def _append_membership(store: Store, founders: Membership, membership: Membership, term_gap: int) -> None:
-    term = summarize(store, founders).term + term_gap
+    summary = summarize(store, founders)
+    term = summary.term + term_gap
     store.begin()
     journal = Journal(store, _CACHE_BYTES)
+    if summary.clock_ms:  # otherwise the store has no operation, and so no time from which to count
+        operations = operations_after_recovery(store, summary.clock_ms, time.time_ns() // 1_000_000)
+        entry = encode_entry(journal.clock_ms() or clock_ms(store), [encode_item(0, 0, each) for each in operations])
+        journal.append(journal.last_index + 1, term, entry)
     journal.append(journal.last_index + 1, term, encode_membership(membership))
     journal.set_hard_state(term, None)
     mark_initialized(store)

@@ -61,6 +61,12 @@ def read_keys(path: Path | None) -> list[StorageKey]:
     return list(dict.fromkeys(keys))
 
 
+def credential_location() -> Path | None:
+    """Return the key file that systemd has provided to this process as the credential `storage.key`, if any."""
+    folder = os.environ.get("CREDENTIALS_DIRECTORY")
+    return Path(folder, STORAGE_KEY) if folder and Path(folder, STORAGE_KEY).is_file() else None
+
+
 def recorded_location(data: Path) -> Path | None:
     """Return the key file with which the node of a data directory was last started, if that file still exists."""
     with suppress(OSError):

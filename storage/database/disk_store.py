@@ -166,7 +166,13 @@ class DiskStore(Store):
             self.key_id = "" if key is None else key.id
             files = open_folder(self._directory / STORE / LOG, key, self._held.open_log if self._held else Folder)
             marked_frame = read_marked_frame(self._directory / STORE)
-            self._log = DiskLog(files, checkpoint, marked_frame=marked_frame, segment_bytes=self._segment_bytes)
+            self._log = DiskLog(
+                files,
+                checkpoint,
+                marked_frame=marked_frame,
+                mark_frame=lambda frame: self._end_marker.record(frame, sync=True),
+                segment_bytes=self._segment_bytes,
+            )
             self._live = CheckpointLiveRanges(self._state.tables)
             self._repair = LogEntryRepair(self._log, self._state, self._checkpoint)
             self.repair = StoreRepair(self._repair, self._guard, lambda: self._writing)
@@ -181,10 +187,11 @@ class DiskStore(Store):
         self._end_marker = LogEndMarker(self._directory / STORE)
         if self._held:
             self._held.hold(str(self._directory / STORE / MARKER_FILE))
-        # If recovery found that log data is missing, the next restart must detect that loss too. Starting a new log
-        # segment can hide the loss from recovery, so record the expected end of the log in the marker file first.
+        # Opening the log recycles segments without frames, whose headers may be the only evidence of a loss. The marker
+        # must name no frame that was never written, because the log would then still count as lost after an operator
+        # has put its files back.
         if self._log.has_lost_data:
-            self._end_marker.record(self._log.frame, sync=True)
+            self._end_marker.record(self._log.durable_frame, sync=True)
         self.applied = (checkpoint.index, checkpoint.term)
         self.is_stateless = checkpoint.frame == 0 and self._log.last_index > 1
         """Whether the log was found without its state. Only the state could prove that the log's end is not missing."""

@@ -58,15 +58,20 @@ class CheckpointLiveRanges(LiveRanges):
             return self._tables.values.decode(bytes(cursor.key()), cursor.value())
 
     def ranges(self, first: int, end: int) -> Iterator[tuple[int, list[Range]]]:
+        for index, chunks in self._chunks_by_entry(first, end):
+            yield index, live_ranges_of(chunks)
+
+    def contents(self, first: int, end: int) -> Iterator[tuple[int, list[Range], list[Range]]]:
+        for index, chunks in self._chunks_by_entry(first, end):
+            yield index, live_ranges_of(chunks), live_ranges_of(chunks, near_bytes=0)
+
+    def _chunks_by_entry(self, first: int, end: int) -> Iterator[tuple[int, list[records.Chunk]]]:
         while first < end:
             with self._tables.env.begin(buffers=True) as txn:
                 # Read all chunks of an entry in one transaction, so that a message moving between queues is never
                 # missed.
                 entries, first = self._entries(txn, first, end)
-                found = [
-                    (index, live_ranges_of([self._chunk(txn, *chunk) for chunk in chunks]))
-                    for index, chunks in entries.items()
-                ]
+                found = [(index, [self._chunk(txn, *chunk) for chunk in chunks]) for index, chunks in entries.items()]
             yield from found
 
     def chunks(self, index: int) -> list[records.Chunk]:

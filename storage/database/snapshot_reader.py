@@ -17,6 +17,8 @@ from trimaran.storage.database.lmdb_state import trimming
 from trimaran.storage.database.lmdb_tables import Error, Tables, open_tables
 from trimaran.storage.database.snapshots import READ_BYTES
 from trimaran.storage.levels import decode_level
+from trimaran.storage.log.body_export import PartialEntry, without_removed
+from trimaran.storage.log.format import pad_empty_fragments
 from trimaran.storage.records.shards import decode_shard_map
 
 _QUEUES = keys.queue_key(0)[:1]
@@ -50,13 +52,20 @@ class SnapshotReader:
         return found is not None and found <= last
 
     def live_ranges(self) -> Iterator[LiveRange]:
-        """Yield the ranges that the state needs, in order."""
+        """Yield the ranges that the state's messages occupy, in order."""
         step = in_steps(self._trim)
-        for index, ranges in self._live.ranges(0, self._live.index + 1):
+        for index, _, ranges in self._live.contents(0, self._live.index + 1):
             fingerprint = self._live.fingerprint(index)
             for offset, size in ranges:
                 yield index, fingerprint, offset, offset + size
             step(0)
+
+    def live_parts(self, entries: list[PartialEntry]) -> Iterator[PartialEntry]:
+        """Yield the parts of `entries` that the state needs, without the bytes of removed messages."""
+        for entry in entries:
+            for index, ranges, occupied in self._live.contents(entry.index, entry.index + 1):
+                fragments = without_removed(entry.fragments, ranges, occupied)
+                yield PartialEntry(index, entry.fingerprint, pad_empty_fragments(fragments))
 
     def release_pages(self) -> None:
         """Keep the pages that were read from adding up in this process's resident memory."""

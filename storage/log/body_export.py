@@ -1,19 +1,22 @@
 """Reads message bodies from the log for a replica that is receiving a snapshot. Runs in the background.
 
 Entries that may still be replicated are exported whole, live or not, because the receiver may install a slightly older
-snapshot that needs them. Of older entries, only the parts that the checkpoint needs are exported.
+snapshot that needs them. Of older entries, only the parts that the checkpoint needs are exported. Removed messages
+within those parts are overwritten with zeros, so that they do not enter a backup.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator
+from operator import itemgetter
 
 import msgspec
 
 from trimaran.storage.base.background import Pause, in_steps
 from trimaran.storage.base.protocols import BodyBatch, DamageError
 from trimaran.storage.log.file_index import FileIndex, LogFile
-from trimaran.storage.log.format import Fingerprint, Fragment, pad_empty_fragments
+from trimaran.storage.log.format import ByteRange, Fingerprint, Fragment, pad_empty_fragments
 from trimaran.storage.log.live_ranges import LiveRanges
 from trimaran.storage.log.segment import LogSegment
 from trimaran.storage.log.tolerance import Tolerance
@@ -32,6 +35,23 @@ class PartialEntry(msgspec.Struct, frozen=True, array_like=True):
 
 encode_partial_entries = msgspec.msgpack.Encoder().encode
 decode_partial_entries = msgspec.msgpack.Decoder(list[PartialEntry]).decode
+
+
+def without_removed(fragments: list[Fragment], ranges: list[ByteRange], occupied: list[ByteRange]) -> list[Fragment]:
+    """Return one fragment for each of `ranges`. Its `occupied` parts come from `fragments`, and the rest is zero.
+
+    All three lists are sorted. Raises `DamageError` if `fragments` lack an occupied part.
+    """
+    result = [(offset, bytearray(size)) for offset, size in ranges]
+    for offset, size in occupied:
+        if not size:
+            continue
+        start, data = fragments[bisect_right(fragments, offset, key=itemgetter(0)) - 1]
+        if not start <= offset <= start + len(data) - size:
+            raise DamageError(f"bytes {offset} to {offset + size} of a log entry are missing")
+        begin, target = result[bisect_right(result, offset, key=itemgetter(0)) - 1]
+        target[offset - begin : offset - begin + size] = memoryview(data)[offset - start : offset - start + size]
+    return [(offset, bytes(data)) for offset, data in result]
 
 
 class BodyExport:
@@ -88,8 +108,10 @@ class BodyExport:
 
     def _needed(self, first: int, end: int, file: LogFile) -> Iterator[PartialEntry]:
         recent = min(max(first, self._first_index), end) if isinstance(file, LogSegment) else end
-        for index, ranges in self._live.ranges(first, recent):
+        for index, ranges, occupied in self._live.contents(first, recent):
             fingerprint, fragments = self._tolerance.read(file, index, ranges)
+            if occupied != ranges:
+                fragments = without_removed(fragments, ranges, occupied)
             yield PartialEntry(index, fingerprint, pad_empty_fragments(fragments))
         for index in range(recent, end):
             assert isinstance(file, LogSegment)

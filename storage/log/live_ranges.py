@@ -24,3 +24,9 @@ class LiveRanges(Protocol):
 
         Every later read of the entry falls within one of these ranges.
         """
+
+    def contents(self, first: int, end: int) -> Iterator[tuple[int, list[tuple[int, int]], list[tuple[int, int]]]]:
+        """Like `ranges`, but also yield the parts of those ranges that live messages occupy.
+
+        Reads span the other bytes, and ignore their values.
+        """

@@ -91,6 +91,7 @@ class DiskLog:
         checkpoint: Checkpoint = NO_CHECKPOINT,
         *,
         marked_frame: int = 0,
+        mark_frame: Callable[[int], None] = lambda frame: None,
         segment_bytes: int = SEGMENT_BYTES,
         spares: int = SPARES,
         salt: Callable[[], int] = lambda: secrets.randbits(63),
@@ -98,11 +99,13 @@ class DiskLog:
         """Open and recover the log in `files`, given the state's last checkpoint. Raises `StorageFailure`.
 
         `marked_frame` is the number of a log write (frame) that is known to have been durable
-        (`storage.log.end_marker`). If the log ends before that frame, data has been lost.
+        (`storage.log.end_marker`). If the log ends before that frame, data has been lost. `mark_frame` must store
+        such a number durably. It is called before a write that could hide a loss from the next recovery.
         """
         self._files = files
         self._segment_bytes = segment_bytes = -(-segment_bytes // PAGE_BYTES) * files.page_bytes
         self._salt = salt
+        self._mark_frame = mark_frame
         self._failure: BaseException | None = None
         try:
             found = recover_log(files, checkpoint, marked_frame)
@@ -134,6 +137,8 @@ class DiskLog:
         self._is_synced = True
         self.frame = found.frame
         """Number of the last frame. A checkpoint records it once it is synced."""
+        self.durable_frame = found.durable_frame
+        """Number of a frame that recovery has proved to have been durable, even if it is missing now."""
         self.first_frame = 0
         """Number of the first frame of the segment that was begun last."""
         self.commit_index = found.commit_index
@@ -343,6 +348,8 @@ class DiskLog:
 
     def _begin_segment(self, size: int) -> LogSegment:
         """Start a new segment, because the current one is full, predates the restart, or holds truncated entries."""
+        if self.has_lost_data and not self.first_frame:
+            self._mark_frame(self.frame)
         if self._segment is not None:
             self._segment.complete()
         before_term = self.term(self._next_index - 1)

@@ -108,6 +108,8 @@ class RecoveredLog:
     next_index: int = 1
     frame: int = 0
     """Number of the last frame."""
+    durable_frame: int = 0
+    """Number of the last frame that the marker, or the header of a segment in `unused`, proves to have been durable."""
     commit_index: int = 0
     metadata: dict[str, bytes] = field(default_factory=dict)
     damaged: dict[int, Fingerprint] = field(default_factory=dict)
@@ -142,6 +144,7 @@ def recover_log(files: Files, checkpoint: Checkpoint, marked_frame: int = 0) -> 
     )
     snapshot_number = 0 if checkpoint.snapshot is None else checkpoint.snapshot.number  # no file may have this number
     found = RecoveredLog(count(max(names[-1][0] if names else 0, snapshot_number) + 1))
+    found.durable_frame = marked_frame
     found.unused = [(name, sizes[name]) for _, kind, name in names if kind == SPARE_SUFFIX]
     _open_compacted_files(files, sizes, names, IMPORTED_SUFFIX, found.imported.append, found)
     numbers = [number for number, kind, _ in names if kind == SEGMENT_SUFFIX]
@@ -153,10 +156,9 @@ def recover_log(files: Files, checkpoint: Checkpoint, marked_frame: int = 0) -> 
             i: fingerprint for i, fingerprint in scanned.damaged.items() if found.file_index.find(i) is segment
         }
     _set_log_bounds(checkpoint, found, has_damaged_files)
-    # If data was lost, advance the frame number beyond the last frame on disk. The caller writes that number to the
-    # log-end marker. If the replica restarts before it writes another frame, recovery finds the marker ahead of the
-    # log, and so detects the loss again. Advance no further than that: if the marker named a frame that was never
-    # written, the log would still count as lost after an operator has put the missing files back.
+    # If data was lost, advance the frame number beyond the last frame on disk. That number goes into the log-end marker
+    # before the log is written again. If the replica crashes before that write is complete, recovery finds the marker
+    # ahead of the log, and so detects the loss again.
     if found.loss:
         found.frame = max(found.frame, _last_frame_on_disk(scans) + 1, marked_frame)
     return found
@@ -214,6 +216,7 @@ def _open_segments(
                 found.loss = f"{name} was cut short"
             if not scanned.frames and durable < header.frame and not scanned.is_cut:
                 found.unused.append((name, sizes[name]))  # without a frame, nothing in it was acknowledged
+                found.durable_frame = max(found.durable_frame, header.frame - 1)
             else:
                 segment = LogSegment(files, header, sizes[name], scanned.end, scanned.rows, scanned.position)
                 scans.append((segment, scanned))

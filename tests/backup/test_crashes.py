@@ -133,7 +133,7 @@ def test_every_listed_point_restores_after_random_crashes(tmp_path, monkeypatch,
                 if thread.name.startswith("backup-"):
                     thread.join()
             for point in map(catalog.point, catalog.numbers()):
-                assert restore.find_damage(catalog, point) == []
+                assert restore.find_damage(catalog, point, lambda *_: None) == []
                 if point.number not in restored:
                     restoration = restore.Restoration(catalog, point, ALONE, False, point.at_ms)
                     restore.restore(restoration, tmp_path / str(point.number), "n1", STORE_BYTES, lambda *_: None)

@@ -120,15 +120,21 @@ def test_damaged_object_is_named_and_nothing_is_restored(cli, folder, how):
     assert str(path) in error
     assert "choose another point with --at" in error
     assert list(Path().glob("new/*")) == []
-    if how in ("missing", "truncated"):
-        assert str(path) in cli("verify backups --key key", 1)
+    assert str(path) in cli("verify backups --key key", 1)
 
 
-def test_deep_verify_finds_an_altered_plain_object_that_has_the_right_size(cli):
-    path = min(Path("plain/c/shard-0/bodies").iterdir())
-    damage("altered", path, path)
+def test_verify_names_every_altered_object_that_has_the_right_size(cli):
     cli("verify plain --plain")
-    assert f"{path} fails verification" in cli("verify plain --plain --deep", 1)
+    paths = [max(Path("plain/c/shard-0", kind).iterdir()) for kind in ("bodies", "state", "log")]
+    for path in paths:
+        damage("altered", path, path)
+    errors = cli("verify plain --plain", 1)
+    assert all(f"{path} fails verification" in errors for path in paths)
+
+
+def test_verify_refuses_a_point_that_this_release_cannot_restore(cli, monkeypatch):
+    monkeypatch.setattr(restore, "LEVEL_MAX", 7)
+    assert "supports levels up to 7" in cli("verify plain --plain", 1)
 
 
 @pytest.mark.parametrize("key", [KEY, None], ids=["encrypted", "plain"])

@@ -10,6 +10,8 @@ from trimaran.cluster.backup import inventory, snapshot
 from trimaran.cluster.backup.errors import BackupError
 from trimaran.cluster.backup.writer import BackupPlan
 from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.settle import Ack, Claim
 from trimaran.storage.settings import QueueSettings
 
 pytestmark = pytest.mark.slow
@@ -60,6 +62,19 @@ def test_rollback_that_revives_acked_messages_causes_a_full_backup(single, tmp_p
         single.do(PutQueue("other", QueueSettings()))
     assert restored_bodies(tmp_path, single.catalog, single.back_up()) == sent
     assert "taking a full backup" in single.warnings[0]
+
+
+def test_body_that_was_blanked_is_uploaded_again_if_a_rollback_revives_its_message(single, tmp_path):
+    sent = single.produce("q", 3)
+    roll_back = take_image(single)
+    single.do(Receive("q", 3, 30_000, 999))
+    single.do(Ack("q", [Claim(999, 2, 1)]))
+    single.checkpoint()
+    single.back_up()
+    roll_back()
+    for _ in range(6):
+        single.do(PutQueue("other", QueueSettings()))
+    assert restored_bodies(tmp_path, single.catalog, single.back_up()) == sent
 
 
 @pytest.mark.extended

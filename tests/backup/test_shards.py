@@ -177,7 +177,7 @@ def test_continuous_backup_spans_enable_and_a_split(unsplit):
         last = process.snapshot()
     assert cluster.catalog.numbers() == [last.number - 1, last.number]
     assert [len(list(main.root.glob(f"c/shard-{shard}/snapshots/*"))) for shard in range(3)] == [2, 2, 2]
-    assert restore.find_damage(cluster.catalog, last) == []
+    assert restore.find_damage(cluster.catalog, last, lambda *_: None) == []
 
 
 @pytest.mark.extended
@@ -218,7 +218,7 @@ def test_nodes_restore_only_their_own_shards_and_agree_on_the_rest(cluster, tmp_
     for folder in ("restoring", "shard-1.3"):  # left by a restore that was killed
         (tmp_path / "n4" / folder).mkdir(parents=True)
     next(cluster.main.root.glob("c/shard-1/bodies/*")).unlink()
-    assert "shard-1/bodies" in restore.find_damage(cluster.catalog, point)[0].finding
+    assert "shard-1/bodies" in restore.find_damage(cluster.catalog, point, lambda *_: None)[0].finding
     with pytest.raises(BackupError, match="is missing"):
         restored("n3")
     assert sorted(os.listdir(restored("n4"))) == ["identity.json", "shard-0", "shard-2.4", "shards.json"]

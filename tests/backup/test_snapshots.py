@@ -1,5 +1,6 @@
 """Snapshots: full and incremental backups, their restore, and pruning."""
 
+import dataclasses
 import shutil
 from contextlib import closing
 
@@ -21,7 +22,7 @@ from trimaran.storage.operations.queues import GetQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
-from trimaran.storage.operations.settle import Ack, Claim
+from trimaran.storage.operations.settle import Ack, Claim, Nack
 from trimaran.storage.settings import QueueSettings
 
 pytestmark = pytest.mark.slow
@@ -111,6 +112,53 @@ def test_backup_replaces_body_objects_that_were_deleted_from_the_destination(sin
     single.objects("bodies")[0].unlink()
     assert restored_bodies(tmp_path, single.catalog, single.back_up()) == sent
     assert "is missing: taking a full backup" in single.warnings[0]
+
+
+def flip_bit(path, position):
+    content = bytearray(path.read_bytes())
+    content[position] ^= 1
+    path.write_bytes(content)
+
+
+@pytest.mark.parametrize("position", [4, 8, 100], ids=["format", "key fingerprint", "content"])
+def test_backup_does_not_build_on_an_altered_body_object(single, tmp_path, position):
+    sent = single.produce("q", 10)
+    single.back_up()
+    flip_bit(single.objects("bodies")[0], position)
+    assert restored_bodies(tmp_path, single.catalog, single.back_up()) == sent
+    assert "taking a full backup" in single.warnings[0]
+
+
+@pytest.mark.parametrize("damaged", [0, 2])
+def test_reused_objects_are_read_again_in_turn(single, tmp_path, monkeypatch, damaged):
+    monkeypatch.setattr("trimaran.cluster.backup.rereading.BYTES_MIN", 1)
+    sent = []
+    for _ in range(3):
+        sent += single.produce("q")
+        single.back_up()
+    flip_bit(single.objects("bodies")[damaged], 100)
+    for _ in range(3):
+        single.run(0.1)
+        point = single.back_up()
+    assert restored_bodies(tmp_path, single.catalog, point) == sent
+    assert len(single.warnings) == 1
+
+
+@pytest.mark.parametrize("is_recent", [True, False], ids=["in the log that is replicated", "older"])
+def test_deleted_bodies_stay_out_of_a_snapshot_with_others_of_their_batch(single, tmp_path, is_recent):
+    if is_recent:
+        single.close()
+        single.tuning = dataclasses.replace(single.tuning, log_retention_s=60.0)
+        single.serve()
+    sent = single.produce("q", 5)
+    single.do(Receive("q", 5, 30_000, 999))
+    single.do(Ack("q", [Claim(999, message_id, 1) for message_id in (1, 3, 5)]))
+    single.do(Nack("q", [Claim(999, message_id, 1) for message_id in (2, 4)], delay_ms=0))
+    single.checkpoint()
+    point = single.back_up()
+    stored = b"".join(single.catalog.read(each.stored) for each in single.catalog.snapshot(point).bodies)
+    assert [each in stored for each in sent] == [False, True, False, True, False]
+    assert restored_bodies(tmp_path, single.catalog, point) == [sent[1], sent[3]]
 
 
 @pytest.mark.extended

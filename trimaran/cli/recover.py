@@ -36,7 +36,11 @@ def recover(
         str | None, Parameter(help="HOST:PORT of the node's Raft port. Default: the recorded address.")
     ] = None,
     storage_key: Annotated[
-        UserPath | None, Parameter(help="The file of storage keys. Default: the one that the node last used.")
+        UserPath | None,
+        Parameter(
+            env_var="TRIMARAN_STORAGE_KEY",
+            help="The file of storage keys. Default: the systemd credential, or the file that the node last used.",
+        ),
     ] = None,
     json: Json = False,
 ) -> None:
@@ -67,11 +71,12 @@ def recover(
     from trimaran.cluster.replica.recovery import NotRecoverableError, survivor
     from trimaran.cluster.replica.shard_recovery import plan_recovery
     from trimaran.storage.base.disk import UnusableError
-    from trimaran.storage.base.key_file import read_keys, recorded_location
+    from trimaran.storage.base.key_file import credential_location, read_keys, recorded_location
     from trimaran.storage.base.protocols import StorageFailure
 
     try:
-        with survivor(data, read_keys(storage_key or recorded_location(data)), _print_damage) as node:
+        keys = read_keys(storage_key or credential_location() or recorded_location(data))
+        with survivor(data, keys, _print_damage) as node:
             name = node.identity.node
             found = node.summarize()
             _show(node, found, json=json)
@@ -177,7 +182,7 @@ def _warn_of_shards(node: Survivor, found: list[StoreSummary], plan: ShardRecove
         dropped = ", ".join(sorted({node_of(name) for name in each.membership.members.keys() - after.members.keys()}))
         if shard.number and dropped:
             lines.append(
-                f"the replicas on {dropped} will be DELETED, even if they are intact or newer. Never recover this "
+                f"the replicas on {dropped} will be dropped, even if they are intact or newer. Never recover this "
                 "shard on a second node."
             )
         elif not shard.number:

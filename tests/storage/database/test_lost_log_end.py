@@ -150,6 +150,18 @@ def test_log_is_intact_again_when_its_files_are_put_back(crashed, pattern, is_cl
         assert (store.has_lost_data, store.damage, store.last_index) == (False, None, LAST_INDEX + 2)
 
 
+@pytest.mark.parametrize("size", [LAST_FRAME, END])
+def test_log_is_intact_again_when_a_file_that_was_cut_short_is_put_back(crashed, size):
+    file = crashed.newest
+    content = file.read_bytes()
+    os.truncate(file, size)
+    for _ in range(2):
+        with closing(crashed.open()) as store:
+            assert store.has_lost_data
+    file.write_bytes(content)
+    crashed.check_intact()
+
+
 def test_older_state_is_replayed_from_the_log(crashed):
     with closing(crashed.open()) as store, tick(store):
         store.set_applied(LAST_INDEX, 1)

@@ -56,6 +56,9 @@ class State:
     def ranges(self, first: int, end: int) -> Iterator[tuple[int, list[tuple[int, int]]]]:
         yield from sorted((index, ranges) for index, ranges in self.needed.items() if first <= index < end)
 
+    def contents(self, first: int, end: int):
+        return ((index, ranges, ranges) for index, ranges in self.ranges(first, end))
+
 
 class Replica:
     """One replica, across any number of restarts."""

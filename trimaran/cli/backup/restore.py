@@ -52,7 +52,7 @@ from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.node.config import Config
 from trimaran.node.serve import check_certificates, is_unsealed, seal_key, tls_files
 from trimaran.storage.base.cipher import StorageKey
-from trimaran.storage.base.key_file import StorageKeyError, read_keys
+from trimaran.storage.base.key_file import StorageKeyError, credential_location, read_keys
 from trimaran.storage.records import AccessKey
 
 _RESTORE_ID = re.compile(r"([0-9]{1,10})-([0-9]{1,15})-[0-9a-f]{16}")
@@ -82,7 +82,7 @@ def restore(
         UserPath | None, Parameter(help="The key file that encrypts the restored data. Default: that in the settings.")
     ] = None,
     unencrypted: Annotated[
-        bool, Parameter(help="Restore without a storage key, although the original cluster required encryption.")
+        bool, Parameter(help="Restore without a storage key, although the original cluster was encrypted.")
     ] = False,
 ) -> Result:
     """Restore a backup into an empty data directory, as a node of a new cluster that starts paused.
@@ -94,12 +94,12 @@ def restore(
 
     ```
     trimaran backup restore s3://bucket/prod --key backup.key --config node.toml --at 2027-01-09T03:12:00Z
-    trimaran backup restore s3://bucket/prod --key backup.key --data ./fork --without-keys
+    trimaran backup restore s3://bucket/prod --key backup.key --data ./fork --without-keys --storage-key fork.key
     ```
     """
     if config is None and data is None and "TRIMARAN_DATA" not in os.environ:
         raise UsageError("give the node's --config, or --data for a single node")
-    settings = load_config(config, data, node, raft, storage_key)
+    settings = load_config(config, data, node, raft, storage_key or credential_location())
     check_node_name(settings, config, node, raft)
     peers = dict(settings.members)
     ports = offered_ports(settings, shard_ports or [])
@@ -112,15 +112,10 @@ def restore(
             _check_raft(restoration.point, settings)
         else:
             restoration = _from_id(restore_id.strip(), catalogs, settings, without_keys, ports)
-        if not keys and restoration.point.requires_encryption and not (unencrypted or without_keys):
+        if not (keys or unencrypted) and restoring.was_encrypted(restoration.catalog, restoration.point):
             raise CommandError(
-                "the original cluster required encryption, but no --storage-key is set, so nothing was restored. The "
-                "key may be a new one, from trimaran encryption new-key. For a readable copy, add --unencrypted"
-            )
-        if not keys and restoring.was_encrypted(restoration.catalog, restoration.point):
-            print_stderr(
-                "warning: the original storage was encrypted, but this copy will not be, because no --storage-key is "
-                "set. It may be a new one, from trimaran encryption new-key"
+                "the original cluster was encrypted, but no --storage-key is set, so nothing was restored. The key "
+                "may be a new one, from trimaran encryption new-key. For a readable copy, add --unencrypted"
             )
         check_own_ports(restoration, settings)
         _refuse_if_running(restoration, settings)
@@ -180,8 +175,8 @@ def _read_storage_keys(path: Path | None) -> list[StorageKey]:
         return read_keys(path)
     except StorageKeyError as error:
         raise CommandError(
-            f"{error}. If the node gets its key in another way, such as a systemd credential, give a copy that uid "
-            f"{os.geteuid()} can read with --storage-key"
+            f"{error}. If the node has its key in a systemd credential, load that credential for this command, or "
+            f"give a copy that uid {os.geteuid()} can read with --storage-key"
         ) from error
 
 
@@ -298,7 +293,7 @@ def verify(
         bool, Parameter(help="Also restore the point into a temporary directory, which needs its space in TMPDIR.")
     ] = False,
 ) -> None:
-    """Check that every object of a restore point exists and has the right size. Exits with 1 if one does not.
+    """Read and verify every object of a restore point. Exits with 1 if the point cannot be restored.
 
     ```
     trimaran backup verify s3://bucket/prod --key backup.key
@@ -308,7 +303,7 @@ def verify(
     with reported(), _interrupted_by_sigterm():
         catalog, point = choose_point(find_catalogs(destination, key, plain, cluster), at)
         with restoring.unless_pruned(catalog, point):
-            if damage := restoring.find_damage(catalog, point):
+            if damage := restoring.find_damage(catalog, point, ProgressLines()):
                 for error in damage[:-1]:
                     print_stderr(error.finding)
                 raise damage[-1]

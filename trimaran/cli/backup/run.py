@@ -71,8 +71,12 @@ def run(
         Duration | None, Parameter(help="Delete the points that no restore within this time needs. Default: keep all.")
     ] = None,
     follow: Annotated[
-        bool, Parameter(help="Also store the log, for a restore point every ten seconds. Needs --every.")
-    ] = False,
+        bool | None,
+        Parameter(
+            negative="--no-follow",
+            help="Also store the log, for a restore point every ten seconds. Default: on with --every.",
+        ),
+    ] = None,
 ) -> int:
     """Back up a running cluster. Run it beside one of the nodes, as that node's user.
 
@@ -81,14 +85,14 @@ def run(
 
     ```
     trimaran backup run /mnt/backups --key backup.key --config node.toml
-    trimaran backup run s3://bucket/prod --key backup.key --config node.toml --every 15m --keep 7d --follow
+    trimaran backup run s3://bucket/prod --key backup.key --config node.toml --every 15m --keep 7d
     ```
     """
     if follow and every is None:
         raise UsageError("--follow needs --every, the interval between the snapshots that the log builds on")
     if every is not None and not EVERY_MS[0] <= every <= EVERY_MS[1]:
         raise UsageError("--every must be between 1s and 366d")
-    plan = BackupPlan(every or 0, keep, follow)
+    plan = BackupPlan(every or 0, keep, follows=every is not None and follow is not False)
     progress = ProgressLines()
 
     def on_snapshot(point: Point) -> None:

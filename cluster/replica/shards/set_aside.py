@@ -1,0 +1,50 @@
+"""Keeps a retired replica that may have the last copy of acknowledged writes, in the node's folder `damaged/`.
+
+A forced recovery of a data shard drops the other replicas. They had formed a majority, and may have writes that the
+survivor lacks. Nothing but an operator deletes such a replica.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from trimaran.cluster.diagnosis.problems import notice
+from trimaran.cluster.network.wire import Notice
+from trimaran.cluster.raft.membership import Membership
+from trimaran.cluster.replica.shards.layout import Layout
+from trimaran.storage.base.disk import DAMAGED_FOLDER, sync_directory
+
+
+def may_have_lost_writes(layout: Layout, replica: str, recorded: Membership | None) -> bool:
+    """Whether the layout has dropped a majority of the voters that a retired replica has recorded, including itself.
+
+    A move replaces one replica at a time. It leaves a majority, unless the replica has missed several moves.
+    """
+    if recorded is None or replica not in recorded.voters:
+        return False
+    return 2 * len(recorded.voters.keys() - layout.shard_map.replicas.keys()) > len(recorded.voters)
+
+
+def set_aside(directory: Path) -> Path:
+    """Move the directory of a stopped replica into `damaged/`, and return its new path. Raises `OSError`."""
+    folder = directory.parent / DAMAGED_FOLDER
+    folder.mkdir(mode=0o700, exist_ok=True)
+    moved = directory.rename(folder / directory.name)
+    sync_directory(folder)
+    sync_directory(directory.parent)
+    return moved
+
+
+def set_aside_directories(data: Path) -> list[Path]:
+    """Return the directories of the replicas that a node has set aside."""
+    with suppress(OSError):
+        return sorted((data / DAMAGED_FOLDER).glob("shard-*"))
+    return []
+
+
+def set_aside_notices(data: Path, node: str) -> list[Notice]:
+    """Return a notice if the node keeps replicas that it has set aside."""
+    folders = ", ".join(map(str, set_aside_directories(data)))
+    what = f"{node} keeps a dropped replica that may have the only copy of lost writes: {folders}"
+    return [notice("replica-set-aside", what, node=node)] if folders else []
