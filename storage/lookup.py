@@ -10,6 +10,7 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.block import GarbledMessage, StoredMessage
 from trimaran.storage.bodies import read_block
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX, ENTRY_COST_MAX, ID_END
+from trimaran.storage.properties import WITHHELD
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.records.key_record import NO_RECORD, KeyRecord, decode_key_record
 from trimaran.storage.records.push import PushTarget, decode_push_target
@@ -95,6 +96,12 @@ def read_messages(state: State, chunk: Chunk, first: int, end: int) -> Iterator[
                     yield part
                 else:
                     yield StoredMessage(memoryview(bytes(part.body) + properties), part.body_bytes)
+
+
+def read_for_display(state: State, chunk: Chunk, first: int, end: int) -> Iterator[StoredMessage]:
+    """Like `read_messages`, but withhold the bytes of a damaged message. It has the properties `WITHHELD` instead."""
+    for message in read_messages(state, chunk, first, end):
+        yield StoredMessage(memoryview(WITHHELD), 0) if type(message) is GarbledMessage else message
 
 
 def spread(state: State, name: str, message_id: int, count: int) -> int:

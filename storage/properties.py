@@ -49,6 +49,9 @@ NONE = Properties()
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Properties).decode
 
+WITHHELD = _encode({"b": True, "withheld": True})
+"""The properties with which a query returns a damaged message, without its body. They are never stored."""
+
 
 def encode_properties(properties: Properties) -> bytes:
     """Encode properties for storage."""

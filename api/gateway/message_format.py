@@ -27,6 +27,7 @@ from trimaran.storage.operations.messages import MessageInfo
 from trimaran.storage.properties import (
     TYPE,
     TYPE_CHARACTERS_MAX,
+    WITHHELD,
     AttributeType,
     Properties,
     decode_properties,
@@ -157,6 +158,7 @@ class ListedOut(MessageOut):
     timestamp: Time
     last_delivered: NotRequired[Time]
     consumer: NotRequired[Annotated[str, describe("The consumer of the latest delivery.")]]
+    damaged: NotRequired[Annotated[bool, describe("True if every copy is corrupt. Body and attributes are withheld.")]]
     webhook_id: NotRequired[Annotated[str, describe("Its id in push requests, if push is on. Not in lists.")]]
     traceback: NotRequired[Annotated[str, describe("Of its latest failure, or of `dead.reason`. Not in lists.")]]
     task: NotRequired[Task]
@@ -341,4 +343,6 @@ def listed_message(listed: MessageInfo, stored: StoredMessage, *, raw: bool) -> 
         out["last_delivered"] = timestamp(listed.last_ms)
     if listed.consumer:
         out["consumer"] = listed.consumer
+    if stored.properties == WITHHELD:
+        out["damaged"] = True
     return out

@@ -7,7 +7,7 @@ import json
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.limits import ID_END, KEY_BYTES_MAX, fits
-from trimaran.storage.lookup import find_queue, read_messages, segments_after, state_of
+from trimaran.storage.lookup import find_queue, read_for_display, segments_after, state_of
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.search import ContentFound, FoundMessage, SearchContent
 from trimaran.storage.properties import decode_properties
@@ -45,7 +45,7 @@ def answer(state: State, query: SearchContent) -> ContentFound | Refused:
         sizes = message_sizes(chunk, first, min(end - first, SCAN_MESSAGES_MAX - looked))
         count, taken_bytes = fitting(sizes, bytes_left, at_least=1)
         key = "" if chunk.extras is None else chunk.extras.key
-        for message_id, message in enumerate(read_messages(state, chunk, first, first + count), chunk_id + first):
+        for message_id, message in enumerate(read_for_display(state, chunk, first, first + count), chunk_id + first):
             if excerpt := _excerpt(_content(message, key), spellings):
                 found.append(FoundMessage(queue.name, message_id, state_of(segment), chunk.sent_ms, "content", excerpt))
         upto = chunk_id + first + count - 1

@@ -9,7 +9,7 @@ import msgspec
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.limits import ID_END
-from trimaran.storage.lookup import find_message, find_queue, read_messages, state_of
+from trimaran.storage.lookup import find_message, find_queue, read_for_display, state_of
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.search import (
     Browsed,
@@ -52,7 +52,7 @@ class Located(NamedTuple):
     def read(self, state: State) -> StoredMessage:
         """Read the message from the log."""
         position = self.message_id - self.chunk_id
-        (stored,) = read_messages(state, self.chunk, position, position + 1)
+        (stored,) = read_for_display(state, self.chunk, position, position + 1)
         return stored
 
 

@@ -17,6 +17,7 @@ from tests.api.validated_requests import ask, receipts
 from trimaran.api.native.overview import flow_history, flow_recorder, queue_table
 from trimaran.api.native.overview.flow_history import TIERS, FlowHistory
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.replica.skipped_ids import operations_after_recovery
 
 pytestmark = pytest.mark.slow
 
@@ -51,6 +52,16 @@ async def test_flow_matches_the_queues_rates_depth_and_age(recorded: Recorded) -
     assert (found["in_per_s"], found["out_per_s"]) == (3, 3)
     recorded.node.client.now_ms += 60_000
     assert (await ask(recorded.node, "GET", f"{JOBS}/flow"))["in_per_s"] is None, "old rates are not told as current"
+
+
+async def test_ids_that_a_forced_recovery_skips_are_no_traffic(recorded: Recorded) -> None:
+    await recorded.step(sent=100)
+    client = recorded.node.client
+    for operation in operations_after_recovery(client.store, 1, 1):
+        client._apply(operation)
+    await recorded.step()
+    await recorded.step(sent=20)
+    assert [sample[:2] for sample in await samples(recorded)] == [(10, 0), (0, 0), (2, 0)]
 
 
 async def test_flow_counts_dead_letters_but_not_purges(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -255,6 +255,19 @@ def test_derived_certificates_connect_nodes_that_share_a_seal_key_until_it_is_re
                 shake_hands(server.server_context(), client.client_context())
 
 
+async def test_encryption_becomes_required_once_every_node_has_it_unless_that_was_declined():
+    async with keyed_gateway() as node:
+        client, key_id = node.client, "ab" * 8
+        rotation = KeyRotation(client, SealFile(SEAL), 1000)
+        for stored, is_required in (("", None), (key_id, True)):
+            report(client, [OLD], in_use=OLD, storage=NodeKeys([key_id], {"s": stored}))
+            await rotation.step()
+            assert client.key_record().requires_encryption is is_required
+        assert (await ask(node, "PUT", PATH, {"required": False})).status == 204
+        await rotation.step()
+        assert client.key_record().requires_encryption is False
+
+
 async def test_encryption_is_required_only_once_every_node_has_it_and_can_always_be_lifted():
     async with keyed_gateway() as node:
         client, key_id = node.client, "ab" * 8

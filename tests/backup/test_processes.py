@@ -153,7 +153,7 @@ async def test_fork_on_a_laptop_needs_no_production_keys_and_has_the_log_until_s
         node = cluster.nodes["n1"]
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
         await cluster.ok("n1", "POST", MESSAGES, {"body": "in the snapshot"}, Idempotency_Key="snapshot")
-        process = await start("backup", "run", *backups, "--data", node.directory, "--every", "1h", "--follow")
+        process = await start("backup", "run", *backups, "--data", node.directory, "--every", "1h")
         try:
             assert b"point 1 at" in await process.stderr.readline()
             await cluster.ok("n1", "POST", MESSAGES, {"body": "in the log"}, Idempotency_Key="log")

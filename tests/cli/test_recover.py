@@ -21,7 +21,9 @@ from trimaran.cluster.replica.identity import claim_directory, store_name
 from trimaran.cluster.replica.recovery import survivor
 from trimaran.cluster.replica.shards.layout import Layout, directory_of, write_layout
 from trimaran.cluster.replica.side_files import DamageRecord, read_members, write_damage_record, write_members
+from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.disk import lock_directory
+from trimaran.storage.base.key_file import write_keys
 from trimaran.storage.base.key_index import APPENDED
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.operations.entry import encode_entry
@@ -230,7 +232,7 @@ def test_recover_of_a_data_shard_changes_only_that_shard_and_keeps_the_cluster(
     write_damage_record(sharded / "shard-2.2", DamageRecord("a checksum is wrong"))
     code, _, output = recover(sharded, capsys, monkeypatch, "--force", "--shard", "2", typed="c\n")
     assert code == 0
-    assert "shard 2: the replicas on n4, n5 will be DELETED" in output
+    assert "shard 2: the replicas on n4, n5 will be dropped" in output
     assert "shard 2: this store is DAMAGED: a checksum is wrong" in output
     alone = Membership("c", {"n1.2.2": "127.0.0.1:21"}, {}, ("n4.2.2", "n5.2.2"))
     assert memberships(sharded) == [directory, first, alone]
@@ -282,3 +284,14 @@ def test_recovery_keeps_the_file_size_of_a_small_store(layout, request):
                 with tick(shard.store) as store:
                     store.append(store.last_index + 1, 7, bytes(size // 2))
     assert {path.stat().st_size for path in data.rglob("store/log/*")} - {0} == {size}
+
+
+def test_recover_reads_the_storage_key_from_a_systemd_credential(tmp_path, capsys, monkeypatch):
+    data, key = tmp_path / "data", StorageKey()
+    owner = store_name(0, "n1", claim_directory(data, "n1", PEERS).cluster)
+    with closing(DiskStore(data / "shard-0", bytes_max=2**26, identity=owner, keys=[key])) as store, tick(store):
+        Journal(store, 1000).append(2, 7, encode_entry(AT_MS, []))
+    monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(tmp_path))
+    assert recover(data, capsys, monkeypatch)[0] == 1
+    write_keys(tmp_path / "storage.key", [key])
+    assert recover(data, capsys, monkeypatch)[0] == 0

@@ -258,8 +258,9 @@ async def get_purged_queue_back(site: Site) -> None:
     await eventually(lambda: "purged=2" in site.run("trimaran audit --action purge"), "the purge is recorded")
     assert columns(page.take("Find the time", "text"), "time") == columns(site.run("trimaran audit"), "time")
 
-    restore, serve = page.take("Fork production").splitlines()
-    site.run(restore)
+    *restore, serve = page.take("Fork production").splitlines()
+    site.run("\n".join(restore))
+    serve = serve.replace("fork.key", "./fork.key")
     address = f"127.0.0.1:{free_ports(1)[0]}"
     fork = Node("fork", home / "fork", site.directory / "fork.log", http="", raft="")
     fork.argv = [str(BIN / "trimaran"), *serve.replace("./", f"{home}/").split()[1:], "--http", address]

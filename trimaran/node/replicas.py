@@ -15,6 +15,7 @@ from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.shards.layout import FILE, Layout, directory_of, read_layout, socket_name, stored_replicas
 from trimaran.cluster.replica.shards.outdated_layout import predates_founding, reason_to_keep
+from trimaran.cluster.replica.shards.set_aside import may_have_lost_writes, set_aside
 from trimaran.cluster.replica.side_files import has_never_had_members, read_members, write_no_members
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.runtime.process import worker
@@ -119,8 +120,15 @@ class DataReplicas:
                 remedy="check that all queues are served and complete, and only then move the directory away",
             )
             return
-        _log.info("deleting a retired replica", replica=name, directory=str(directory))
-        # Delete the store first, because an interruption must not leave a store without its membership.
-        for path in (directory / STORE, directory):
-            await asyncio.to_thread(shutil.rmtree, path, ignore_errors=True)
+        try:
+            if may_have_lost_writes(self._layout, name, self._recorded(name)):
+                kept_as = await asyncio.to_thread(set_aside, directory)
+                _log.warning("keeping a dropped replica that may have lost writes", directory=str(kept_as))
+            else:
+                _log.info("deleting a retired replica", replica=name, directory=str(directory))
+                # Delete the store first, because an interruption must not leave a store without its membership.
+                for path in (directory / STORE, directory):
+                    await asyncio.to_thread(shutil.rmtree, path, ignore_errors=True)
+        except OSError as error:
+            _log.error("cannot set a dropped replica aside", directory=str(directory), cause=error.strerror)
         (self._data / "shard-0" / socket_name(name)).unlink(missing_ok=True)

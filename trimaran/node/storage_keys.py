@@ -16,6 +16,7 @@ import structlog
 from trimaran.cluster.network.tls import warn_if_world_readable
 from trimaran.cluster.network.wire import NodeKeys
 from trimaran.cluster.replica.shards.layout import directory_of, stored_replicas
+from trimaran.cluster.replica.shards.set_aside import set_aside_directories
 from trimaran.cluster.runtime.process import lacks_descriptors, worker
 from trimaran.node.config import Config
 from trimaran.storage.base.disk import DAMAGED_FOLDER
@@ -79,6 +80,7 @@ def describe_keys(config: Config, conversion_error: str) -> NodeKeys | None:
     try:
         stores = {directory.name: read_key_id(store_folder(directory)) for directory in _stores(config)}
         folders = [directory / DAMAGED_FOLDER for directory in _directories(config)]
+        folders += map(store_folder, set_aside_directories(config.data))
         damaged = {str(each.relative_to(config.data)): read_key_id(each) for each in folders if each.exists()}
         key_file = config.storage_key if configured else None
         is_beside_data = key_file is not None and key_file.stat().st_dev == config.data.stat().st_dev

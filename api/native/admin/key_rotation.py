@@ -8,7 +8,8 @@ A rotation has three stages, and no request fails in any of them:
 
 Resealing leaves a secret as it is, so everything that is derived from one stays valid: temporary keys, console
 sessions, signatures, and the tokens of SNS subscriptions. Storage keys have the same stages, but each node converts its
-own stores, and a key is recorded once all have done so.
+own stores, and a key is recorded once all have done so. The cluster then also requires encryption, unless an operator
+has declined that.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from trimaran.storage.operations.access_keys import ListAccessKeys
 from trimaran.storage.operations.aws import ListSigningKeys
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import OutcomeT
-from trimaran.storage.operations.key_record import RecordKeys, ResealPushTarget, ResealSecret
+from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption, ResealPushTarget, ResealSecret
 from trimaran.storage.operations.push.queries import ListPushTargets
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records.key_record import KeyHistory
@@ -79,6 +80,9 @@ class KeyRotation:
         storage, seal = key_uses(self._router)
         if storage.state == "complete":
             await self.record(storage)
+            if storage.record.requires_encryption is None:
+                await self._submit(RequireEncryption(True))
+                _log.info("every node is encrypted, so encryption is now required")
         if seal.is_everywhere and seal.key_id != seal.history.current and await self._is_in_use(seal):
             await self.record(seal)
         history = self._seal_file.history()

@@ -16,7 +16,7 @@ from trimaran.api.native.overview.flow_history import ALL_QUEUES, INCOMPLETE, ST
 from trimaran.api.native.overview.queue_table import Queues, QueueTables
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
+from trimaran.cluster.replica.skipped_ids import ID_GAP_MIN
 from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
 
 PAGE = 50
@@ -66,15 +66,16 @@ class FlowRecorder:
         measured: dict[int, Measured] = {}
         queues = Queues()
         combined = (0, 0, 0, 0)
-        skipped_ids = await self._skipped_ids()
         async for series, queue in self._queues(queues):
-            totals[series] = came, went = _totals(queue, skipped_ids)
+            totals[series] = came, went = _totals(queue)
             # An old queue that the previous sample lacks was in a shard that could not be read. Its totals must not
             # count as new traffic.
             has_returned = data_shards and queue.created_ms < 1000 * (self._last_wall_s - STEP_S)
-            # A new queue skips the ids of a deleted one. Those are no traffic either.
+            # A new queue skips the ids of a deleted one, and those that restores have skipped. They are no traffic either.
             unused = max(0, came - max(queue.counts.sent, came - went + queue.counts.acked))
             came_before, went_before = (before or {}).get(series, (came, went) if has_returned else (unused, unused))
+            if came - came_before >= ID_GAP_MIN:  # a forced recovery has skipped ids
+                came_before, went_before = came, went
             oldest_s = max(0, now_s - queue.oldest_ms // 1000) if queue.oldest_ms else 0
             row = max(0, came - came_before), max(0, went - went_before), queue.ready, oldest_s
             if any(row):
@@ -94,11 +95,6 @@ class FlowRecorder:
         self._last_wall_s = now_s
         if before is not None:
             await self._history.add(now_s, covered_ms, measured | {ALL_QUEUES: combined})
-
-    async def _skipped_ids(self) -> int:
-        """Return the number of message ids that restores have skipped in every queue."""
-        status = (await self._client.read_local(GetBackupStatus(), timeout_ms=1000 * STEP_S)).outcome
-        return status.restore.first_id - 1 if isinstance(status, BackupStatus) and status.restore else 0
 
     async def _queues(self, queues: Queues) -> AsyncIterator[tuple[int, QueueInfo]]:
         """Yield all queues with their series, and add them to `queues`."""
@@ -121,9 +117,9 @@ class FlowRecorder:
             await asyncio.sleep(PAUSE_S)
 
 
-def _totals(queue: QueueInfo, skipped_ids: int) -> tuple[int, int]:
+def _totals(queue: QueueInfo) -> tuple[int, int]:
     """Return a queue's total inflow and outflow. Purged messages are excluded, since they do not reflect its drain
     rate.
     """
-    arrived = queue.last_id - skipped_ids
+    arrived = queue.last_id
     return arrived, arrived - queue.ready - queue.leased - queue.delayed - queue.counts.purged

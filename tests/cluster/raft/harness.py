@@ -58,7 +58,7 @@ class EngineHarness(NullHost):
         self.sent.append((node, message))
 
     def apply(self, index: int, term: int, payload: bytes) -> None:
-        self.applied.append((index, term, payload[1:].decode()))
+        self.applied.append((index, term, payload[1:].decode(errors="replace")))
 
     def on_follower_status(self, node: str, response: AppendResponse) -> None:
         self.heard.append((node, response.wall_ms, response.clock_ms, response.has_space))

@@ -61,7 +61,7 @@ def test_recovery_makes_the_survivor_sole_leader_with_all_its_data(initialized: 
     assert recover(store, FOUNDERS, "a", "A", "new") == ALONE
     harness = start(store)
     assert harness.engine.core.is_leader
-    assert [text for _, _, text in harness.applied] == TEXTS[1:], "also what was not known to be committed"
+    assert [text for _, _, text in harness.applied[:-1]] == TEXTS[1:], "also what was not known to be committed"
     assert harness.engine.memberships.latest == harness.engine.memberships.applied == ALONE
     assert harness.engine.core.current_term > 4
     entries = map(harness.store.get_entry, range(1, harness.store.last_index + 1))

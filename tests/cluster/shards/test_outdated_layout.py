@@ -16,6 +16,7 @@ from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.replica.shards.assignment import Assignment
 from trimaran.cluster.replica.shards.founding import is_copy, prepare_store
 from trimaran.cluster.replica.shards.layout import Layout, directory_of, write_layout
+from trimaran.cluster.replica.shards.set_aside import set_aside_notices
 from trimaran.cluster.replica.side_files import remove_side_files, write_members
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.shards import tasks
@@ -126,14 +127,18 @@ def with_shard(*names: str, founding: Founding | None = FOUNDING) -> ShardMap:
 
 OTHER_SPLIT = Founding(2, 1, 1, {}, {"n2.1.2": "b:7801"})
 WITHOUT_N2 = Membership(CLUSTER, {NAME: "a:7801"}, {}, ("n2.1.1",))
+WITH_N3 = Membership(CLUSTER, {NAME: "a:7801", "n3.1.2": "c:7801"}, {}, ("n2.1.1",))
+WITHOUT_ITSELF = Membership(CLUSTER, {"n2.1.1": "b:7801"}, {}, (NAME,))
+THREE = Membership(CLUSTER, FOUNDERS | {"n3.1.2": "c:7801"})
 
 
 @pytest.mark.parametrize(
     ("shard_map", "recorded", "cause"),
     [
         pytest.param(with_shard("n2.1.1", "n3.1.2"), OWN, None, id="moved away"),
-        pytest.param(with_shard("n3.1.2", "n4.1.3"), OWN, None, id="all replicas moved while the node was down"),
-        pytest.param(with_shard("n3.1.2"), WITHOUT_N2, None, id="moved after another"),
+        pytest.param(with_shard("n3.1.2"), WITH_N3, None, id="moved after another"),
+        pytest.param(with_shard("n2.1.1", "n3.1.2", "n4.1.3"), THREE, None, id="replaced while the node was down"),
+        pytest.param(with_shard("n4.1.3"), WITHOUT_ITSELF, None, id="has learned of its removal"),
         pytest.param(with_shard("n2.1.1", founding=None), OWN, None, id="moved away after a restore"),
         pytest.param(tasks.finished(CANCELLED), PARENT, None, id="cancelled copy"),
         pytest.param(tasks.finished(CANCELLED), OWN, "has no shard 1", id="decision lost"),
@@ -154,6 +159,20 @@ async def test_retired_replica_is_deleted_only_if_the_map_has_the_same_shard(
             await replicas.clean_up(())
     assert directory.exists() == (cause is not None)
     assert [cause in line["cause"] for line in logs if line["log_level"] == "error"] == ([True] if cause else [])
+
+
+async def test_replica_that_a_forced_recovery_has_dropped_is_set_aside_and_reported(config, tmp_path):
+    replicas, directory = DataReplicas(tmp_path, config), directory_of(tmp_path, NAME)
+    write_members(directory, THREE)
+    (directory / STORE).mkdir(exist_ok=True)
+    (directory / STORE / "last copy").write_text("a lost write")
+    assert set_aside_notices(tmp_path, "n1") == []
+    place(tmp_path, with_shard("n3.1.2"))
+    assert replicas.wanted() == []
+    await replicas.clean_up(())
+    assert not directory.exists()
+    assert (tmp_path / "damaged" / directory.name / STORE / "last copy").read_text() == "a lost write"
+    assert [each.code for each in set_aside_notices(tmp_path, "n1")] == ["replica-set-aside"]
 
 
 async def test_retired_replica_is_kept_if_its_membership_cannot_be_read(config: ReplicaConfig, tmp_path: Path) -> None:

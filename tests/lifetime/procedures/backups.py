@@ -28,7 +28,7 @@ RESTORE_FIRST = commands(PAGE, "Restore a cluster", "--at")
 RESTORE_OTHER = commands(PAGE, "Restore a cluster", "--restore-id")
 RESUME = commands(PAGE, "Restore a cluster", "resume")
 RESTORE_WITH_PORTS = commands(PAGE, "Clusters with shards")
-RESTORE_FORK, SERVE_FORK = commands(PAGE, "Fork production onto a laptop").splitlines()
+NEW_FORK_KEY, RESTORE_FORK, SERVE_FORK = commands(PAGE, "Fork production onto a laptop").splitlines()
 follows(PAGE, "Restore a cluster", steps=7)
 
 BUCKET, EXAMPLE_TIME = "s3://bucket/prod", "2027-01-09T03:12:00Z"
@@ -166,7 +166,7 @@ async def fork_onto_laptop(life: Life) -> None:
         await take_backup(life)
     backup = life.backups[-1]
     raft = " --raft 127.0.0.1:7800" if backup.has_shards else ""
-    await site.run(f"rm -rf fork; {RESTORE_FORK}{raft}", KEY | {BUCKET: backup.destination})
+    await site.run(f"rm -rf fork fork.key; {NEW_FORK_KEY}; {RESTORE_FORK}{raft}", KEY | {BUCKET: backup.destination})
     fork = site.workstation.start_service("fork", SERVE_FORK + raft)
 
     async def difference() -> object:

@@ -189,7 +189,7 @@ def require(
     off: Annotated[bool, Parameter(help="Lift the requirement, so that encryption can be turned off.")] = False,
     wait: Wait = 0,
 ) -> Result:
-    """Refuse nodes that have no storage key, or a retired one. A cluster that began encrypted does so already.
+    """Refuse nodes that have no storage key, or a retired one. A cluster does so once all its nodes are encrypted.
 
     ```
     trimaran encryption require

@@ -61,6 +61,9 @@ def show_message(message: ListedOut | DeliveredOut, *, with_body: bool = True) -
         print_line(f"  dead-lettered {dead['given_up']}, as {origin}: {why}")
     for name, value in message["attributes"].items():
         print_line(f"  {printable(name)}: {printable(str(value))}")
+    if message.get("damaged"):
+        print_line("    (damaged on every replica: the body is withheld)")
+        return
     if not with_body:
         return
     body = message.get("body")
