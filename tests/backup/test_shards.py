@@ -154,7 +154,8 @@ def test_continuous_backup_spans_enable_and_a_split(unsplit):
     assert not process.follow(main.now_s + 0.3)
     assert cluster.newest() == begun
     decided = process.snapshot()
-    assert set(cluster.catalog.snapshot(begun, 1).bodies) <= set(cluster.catalog.snapshot(decided, 1).bodies)
+    before, after = ({each.stored for each in cluster.catalog.snapshot(point, 1).bodies} for point in (begun, decided))
+    assert before <= after
 
     for point, expected in (
         (begun, {0: {}, 1: {"in": JOBS, "out": 2}}),

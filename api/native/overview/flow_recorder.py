@@ -71,7 +71,7 @@ class FlowRecorder:
             # An old queue that the previous sample lacks was in a shard that could not be read. Its totals must not
             # count as new traffic.
             has_returned = data_shards and queue.created_ms < 1000 * (self._last_wall_s - STEP_S)
-            # A new queue skips the ids of a deleted one, and those that restores have skipped. They are no traffic either.
+            # A new queue skips the ids of a deleted one, and those that restores have skipped. They are no traffic.
             unused = max(0, came - max(queue.counts.sent, came - went + queue.counts.acked))
             came_before, went_before = (before or {}).get(series, (came, went) if has_returned else (unused, unused))
             if came - came_before >= ID_GAP_MIN:  # a forced recovery has skipped ids
