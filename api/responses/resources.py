@@ -79,6 +79,7 @@ class ListedOut(TypedDict):
     body_base64: NotRequired[str]
     body_json: NotRequired[Any]
     consumer: NotRequired[str]
+    damaged: NotRequired[bool]
     dead: NotRequired[DeadOut]
     dedup_id: NotRequired[str]
     due: str | None

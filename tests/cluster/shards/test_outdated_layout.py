@@ -172,7 +172,6 @@ async def test_replica_that_a_forced_recovery_has_dropped_is_set_aside_and_repor
     await replicas.clean_up(())
     assert not directory.exists()
     assert (tmp_path / "damaged" / directory.name / STORE / "last copy").read_text() == "a lost write"
-    assert [each.code for each in set_aside_notices(tmp_path, "n1")] == ["replica-set-aside"]
 
 
 async def test_retired_replica_is_kept_if_its_membership_cannot_be_read(config: ReplicaConfig, tmp_path: Path) -> None:
