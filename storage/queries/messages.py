@@ -10,7 +10,7 @@ from trimaran.storage.base.wording import counted
 from trimaran.storage.block import StoredMessage, join
 from trimaran.storage.levels import read_level
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, KEY_BYTES_MAX, RECEIVE_BYTES_MAX
-from trimaran.storage.lookup import find_message, find_queue, read_messages, segments_after, state_of
+from trimaran.storage.lookup import find_message, find_queue, read_for_display, segments_after, state_of
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.messages import (
     AwaitCompletion,
@@ -85,7 +85,7 @@ def _page(
         end = first + count
         bytes_left = bytes_left - taken_bytes
         listed.extend(message_info(chunk_id, chunk, segment, position) for position in range(first, end))
-        chosen.extend(read_messages(state, chunk, first, end))
+        chosen.extend(read_for_display(state, chunk, first, end))
         if len(listed) >= limit or bytes_left <= 0 or end < segment.first + segment.count:
             break
     return MessageList(listed), join(chosen)
@@ -129,7 +129,7 @@ def _inspect(state: State, query: GetMessage | GetHistory | ExplainMessage) -> t
     if isinstance(query, ExplainMessage):
         return Reasons(state_of(segment), list(_reasons(state, queue, chunk_id, chunk, segment, position))), b""
     traceback = tracebacks.read(state, queue.number, query.message_id)
-    block = join(read_messages(state, chunk, position, position + 1))
+    block = join(read_for_display(state, chunk, position, position + 1))
     listed = [message_info(chunk_id, chunk, segment, position)]
     return MessageWithTraceback(listed, traceback) if traceback else MessageList(listed), block
 

@@ -73,6 +73,7 @@ async def test_message_damaged_on_every_node_is_one_problem_and_blocks_no_backup
 
         assert bodies(await api.receive("jobs")) == ["before", "after"]
         await api.until("GET /v1/queues/jobs/messages/2", lambda message: GARBLED in json.dumps(message))
+        assert (await api("GET /v1/queues/jobs/messages/2"))["damaged"]
         await api("DELETE /v1/queues/jobs/messages/2")
 
         async def has_no_damage():

@@ -10,6 +10,7 @@ import pytest
 from tests.cluster.disk_cluster import DiskCluster
 from tests.cluster.replica.damage import damages, flip, follower, is_healthy
 from tests.storage.harness import quick_directory
+from trimaran.api.gateway.message_format import listed_message
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import entry_repair
@@ -171,7 +172,10 @@ def test_message_damaged_everywhere_is_dead_lettered_and_its_neighbours_are_deli
     scrub(cluster)
     assert (damaged_messages(cluster), set(damages(cluster).values())) == ({1}, {(1, 1)})
     assert receive(cluster) == WITHOUT_SECOND
-    assert GARBLED in repr(cluster.do(Browse("dead", 0, 10)))
+    page = cluster.do(Browse("dead", 0, 10))
+    assert GARBLED in repr(page)
+    shown = listed_message(page.messages[0], *messages_in(cluster.last_block, 1), raw=True)
+    assert (shown["damaged"], bytes(shown["body"])) == (True, b"")
     assert receive(cluster, "dead") == []
 
 
