@@ -107,7 +107,7 @@ async def _undelivered(request: web.Request, subscriptions: list[SubscriptionInf
 
 async def _files(request: web.Request, topic: str, prefix: str) -> dict[str, list[str]]:
     """Return the owning file's scope for each resource whose identifier begins with `prefix`, and maybe for others."""
-    scopes = {}
+    scopes: dict[str, list[str]] = {}
     after = prefix[:-1]
     while after < prefix or after.startswith(prefix):
         if not (page := (await _read_shard(request, topic, ListOwners(after))).owners):

@@ -200,7 +200,7 @@ def test_errors_name_a_remedy(trimaran: Trimaran) -> None:
         (("send", "orders", "--file", "/nowhere/at/all"), "cannot be read: No such file"),
         (("send", "orders", "x", "--url", "localhost:port"), "is not a valid node URL"),
         (("receive", "orders", "--max", "0"), "--max"),
-        (("queues", "delete", "orders"), "add --yes"),
+        (("queues", "delete", "orders"), "Add --yes"),
         (("serve", "--node", "n4", "--peers", "n1=127.0.0.1:7800"), "--node n4 is not among --peers n1"),
         (("local", "--nodes", "2"), "a cluster has 1, 3, 5 or 7 nodes"),
         (("nonsense",), "nonsense"),

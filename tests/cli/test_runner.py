@@ -59,4 +59,4 @@ def test_runner_does_not_fetch_the_document_for_text_output(capsys):
 
 def test_runner_lets_a_command_check_its_arguments_before_the_url(capsys):
     assert run(["queues", "purge", "orders", "--url", ""]) == Exit.USAGE
-    assert "add --yes" in capsys.readouterr().err
+    assert "Add --yes" in capsys.readouterr().err
