@@ -59,6 +59,9 @@ def test_openapi_operations_match_the_routes() -> None:
 
 
 READS_QUERY = re.compile(r'(?:integer|choice)\(request, "(\w+)"|request\.query\.get\("(\w+)"')
+READS_CONFIRM = re.compile(
+    r"require_confirmation\(|check_\w+_deletion\(|_check_loss_is_meant\(|_change_settings\(.*given"
+)
 
 
 def test_openapi_query_parameters_match_those_that_handlers_read() -> None:
@@ -74,6 +77,8 @@ def test_openapi_query_parameters_match_those_that_handlers_read() -> None:
             found.add("consistency")
         if "await _check(" in source:
             found |= {"read_only", "strict"}
+        if READS_CONFIRM.search(source):
+            found.add("confirm")
         parameters = DESCRIBED["paths"][route.resource.canonical][route.method.lower()]["parameters"]
         assert found == {each["name"] for each in parameters if each["in"] == "query"}, route
         read += len(found)
