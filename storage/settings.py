@@ -39,8 +39,6 @@ SECOND_MS = 1000
 MINUTE_MS = 60 * SECOND_MS
 DAY_MS = 24 * 60 * MINUTE_MS
 _YEAR_MS = 366 * DAY_MS
-REPLY_TAG = "reply-queue"
-"""A queue with this tag, whatever its value, holds replies that may stay unread. They are not reported as problems."""
 
 WARNING_AGE_MS = 15 * MINUTE_MS
 """The default age at which an unfinished message is reported as a problem. `age_warning_ms` overrides it."""

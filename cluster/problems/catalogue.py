@@ -83,8 +83,9 @@ def advise(code: str, /, **facts: object) -> Advice:
     advice = template(code, facts)
     given = {name for name, value in facts.items() if value}
     subject = str(facts.get("queue") or facts.get("schedule") or "")
-    remedy = fill(advice.remedy, given, lambda name: str(facts[name]))
-    remedy = _COMMAND.sub(lambda each: with_name_as_argument(each[1], subject), remedy)
+    # A backtick in a fact delimits no command, so it is hidden while the commands are rewritten.
+    remedy = fill(advice.remedy, given, lambda name: str(facts[name]).replace("`", "\0"))
+    remedy = _COMMAND.sub(lambda each: with_name_as_argument(each[1], subject), remedy).replace("\0", "`")
     command = with_name_as_argument(fill(advice.command, given, lambda name: shlex.quote(str(facts[name]))), subject)
     return advice._replace(remedy=remedy, command=command)
 

@@ -17,6 +17,7 @@ from uuid import NAMESPACE_OID, uuid3, uuid4
 from celery import Celery
 from celery.app.task import Context
 from celery.result import AsyncResult
+from kombu import Connection
 
 import trimaran.kombu  # noqa: F401
 from tests.manual.pages import ROOT, code_blocks
@@ -73,6 +74,14 @@ def unread_replies_in_queues_of_the_last_release(stage: Stage) -> str:
     queues = [stage.client.queue(sanitize_name(name)).create(delete_unused_after=7 * 24 * HOUR_S) for name in names]
     stage.every(10 * MINUTE_S, lambda: [queue.send("unread", ttl=20 * MINUTE_S) for queue in queues])
     return queues[0].name
+
+
+def unread_replies_in_an_exclusive_kombu_queue(stage: Stage) -> str:
+    connection = stage.exits.enter_context(Connection(stage.client.url.replace("http", "trimaran")))
+    connection.default_channel.queue_declare("answers", exclusive=True)
+    queue = stage.client.queue("answers")
+    stage.every_step.append(lambda: queue.send("unread", ttl=10))
+    return queue.name
 
 
 def celery_task_that_succeeds_at_its_eighth_retry(stage: Stage) -> str:

@@ -31,7 +31,6 @@ from trimaran.client.errors import AccessDenied, APIError, Conflict, NotFound, T
 from trimaran.client.names import sanitize_name
 from trimaran.client.options import encode_settings
 from trimaran.common.threads import call_in_thread
-from trimaran.storage.settings import REPLY_TAG
 
 NO_KEY = "-"
 """Replaces the empty routing key, because a subscription with an empty pattern would match every message."""
@@ -42,6 +41,8 @@ A direct exchange must match those two characters literally, but the pattern of 
 wildcards. A binding for such a routing key therefore uses a filter on this attribute instead of a pattern.
 """
 EXPIRY = "delete_unused_after"
+REPLY_TAG = "reply-queue"
+"""The queue tag that tells the cluster not to report unread messages as a problem."""
 RENEWAL_INTERVAL_MAX_S = 60.0
 MISSING_QUEUE_INTERVAL_S = 2.0
 """How often a consumer checks whether someone else has recreated the consumer's deleted queue.

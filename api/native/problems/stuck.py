@@ -39,13 +39,15 @@ from trimaran.storage.operations.stuck import (
 from trimaran.storage.records.queues import Losses
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import QUEUES, SCHEDULES, TOPICS
-from trimaran.storage.settings import REPLY_TAG, WARNING_AGE_MS
+from trimaran.storage.settings import WARNING_AGE_MS
 from trimaran.storage.work import losses
 
 FAILURES_MIN = 10
 """The number of failed deliveries from which a message is reported, in a queue without `attempts_max`."""
 FAILURES_WITH_LIMIT_MIN = 100
 """The same for a queue with `attempts_max`. Its owner expects retries, and is alerted when they run out."""
+REPLY_TAG = "reply-queue"
+"""A queue with this tag, whatever its value, holds replies that may stay unread. They are not reported as problems."""
 _KOMBU_REPLIES = re.compile(
     r"(^|[-._])([0-9a-f]{8}-[0-9a-f]{4}-[35][0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}$|celeryev[._]|amq[._]gen-|pidbox\b)"
 )
