@@ -162,6 +162,9 @@ DECLINED_BACKUPS_LEVEL = 13
 BACKLOG_LIMITS_LEVEL = 13
 """Changed limits on groups and attempts apply to the messages that a queue holds (`storage.rules.backlog`)."""
 
+AUDIT_FILES_LEVEL = 13
+"""A replica that supports this level lets gateways read and copy its audit files (`cluster.client.audit_files`)."""
+
 # --- the level record -------------------------------------------------------------------------------------------------
 
 

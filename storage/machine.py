@@ -26,6 +26,7 @@ code and the caches that the operations of an entry share.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -40,6 +41,7 @@ from trimaran.storage.operations.bulk import ChangeInBulk
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import (
     AnyOperation,
+    Change,
     Forget,
     Item,
     Keyed,
@@ -119,6 +121,7 @@ from trimaran.storage.rules.transactions import transact
 from trimaran.storage.rules.upgrades import adopt_migration, raise_level
 from trimaran.storage.rules.workflows import operations as workflows
 from trimaran.storage.work.calendar_time import set_calendar
+from trimaran.storage.work.replaced import REPLACING, observe
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 SCHEDULE_SENDER = "(schedule)"
@@ -131,6 +134,8 @@ class Applied(msgspec.Struct, frozen=True):
     item: Item
     outcome: Outcome
     encoded: bytes
+    replaced: bytes
+    """The records that a management command has replaced, or nothing (`storage.work.replaced`)."""
 
 
 class EntryResult(NamedTuple):
@@ -161,7 +166,8 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> EntryResult:
     applied = []
     for item in items:
         outcome, encoded = _apply_once(work, item) if item.session else _apply_sessionless(work, item)
-        applied.append(Applied(item, outcome, encoded))
+        applied.append(Applied(item, outcome, encoded, work.replaced))
+        work.replaced = b""
     if work.keys:
         idempotency.finish(work)
     work.finish()
@@ -235,6 +241,12 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
         return Refused(MALFORMED)
     if work.is_paused and not operation.traits.runs_while_paused:
         return Refused(CLUSTER_PAUSED)
+    if type(operation) in REPLACING:
+        return observe(work, operation, partial(_run, work, operation, bodies))
+    return _run(work, operation, bodies)
+
+
+def _run(work: UnitOfWork, operation: Change, bodies: EntryBlock) -> Outcome:
     match operation:
         case Send():
             return _send_with_keys(work, operation, bodies) if operation.keys else send(work, operation, bodies)

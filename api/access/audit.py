@@ -23,15 +23,17 @@ from typing import Any, NamedTuple, TypeVar, get_args
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.audit_details import describe_change, read_old_values
-from trimaran.api.access.audit_effects import has_changed, is_redundant
+from trimaran.api.access.audit_details import describe_change
+from trimaran.api.access.audit_effects import has_changed
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.input.secret_values import hide_secrets
 from trimaran.cluster.audit import ChangeRecord, Detail
+from trimaran.cluster.client.audit_files import TIMEOUT_MS, AuditFiles
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.entry import Management, Operation
+from trimaran.storage.work.replaced import REPLACING, decode_replaced
 
 FLUSH_INTERVAL_S = 0.5
 """How long records are buffered. Identical records are merged, so that repeated requests cannot fill the log."""
@@ -43,7 +45,6 @@ NAME_CHARACTERS_MAX = 256
 """Longest name that is recorded. No valid resource name is longer."""
 PARTS_MAX = 100
 """Most message ids or other parts that a merged record lists."""
-TIMEOUT_MS = 2000
 _Reply = TypeVar("_Reply", bound=Reply[Any])
 _CHANGES = frozenset(get_args(Management))
 
@@ -113,19 +114,17 @@ async def track(request: web.Request, operation: Operation, execute: Callable[[]
     One request may run thousands of commands. The audit record lists old and new values only for the first command that
     changes something, because the later commands are consequences of that first change.
     """
-    client = request.app[AUDIT].client
-    old = await read_old_values(client, operation)
-    was_redundant = await is_redundant(client, request.app[KEYS].seal_file, operation)
     try:
         reply = await execute()
     except BaseException as error:  # includes the `CancelledError` that is raised when the client disconnects
         if not is_not_done(error):
             keep_record(request)
         raise
-    if not has_changed(operation, reply.outcome, was_redundant=was_redundant):
+    replaced = decode_replaced(reply.block) if reply.block and type(operation) in REPLACING else None
+    if not has_changed(operation, reply.outcome, replaced, request.app[KEYS].seal_file):
         note_no_change(request)
     elif not request[CHANGE].needs_record:
-        add_details(request, *describe_change(operation, old, reply.outcome))
+        add_details(request, *describe_change(operation, None if replaced is None else replaced.record, reply.outcome))
         keep_record(request)
     return reply
 
@@ -141,18 +140,23 @@ class Audit:
     def __init__(self, client: ShardRouter) -> None:
         self.client = client
         self._pending: Counter[ChangeRecord] = Counter()
+        self._last_ms: dict[ChangeRecord, int] = {}
+        """The time of the last request that each pending record counts."""
         self._parts: dict[ChangeRecord, list[str]] = {}
         self._refused: Counter[str] = Counter()
         """The number of distinct refusals, by access key."""
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
+        self._is_removed = False
+        client.shard_0.on_removed = self._on_removed
 
     def record(self, request: web.BaseRequest, status: int, refusal: str = "") -> None:
         """Queue the audit record of a finished request, unless the request is not audited or has changed nothing."""
         change = request.get(CHANGE)
         if change is None or change.needs_record is False:
             return
-        second_ms = int(time.time()) * 1000  # identical records within one second are merged
+        now_ms = int(time.time() * 1000)
+        second_ms = now_ms // 1000 * 1000  # identical records within one second are merged
         # In a refused request, the resource's name may contain a secret that the user typed by mistake, as in `trimaran
         # keys revoke ID:SECRET`. Keep that secret out of the audit log.
         if refusal:
@@ -170,12 +174,17 @@ class Audit:
                 part = ""
             else:
                 self._refused[change.key] += 1
-        self._pending[record] += 1
+        self._pending[record] = self._pending.pop(record, 0) + 1  # keeps the records in the order of their times
+        self._last_ms[record] = now_ms
         parts = self._parts.setdefault(record, [])
         if part and len(parts) < (1 if refusal else PARTS_MAX) and part not in parts:
             parts.append(part)
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(FLUSH_INTERVAL_S, self._start_flush)
+
+    def _on_removed(self) -> None:
+        self._is_removed = True
+        self._start_flush()
 
     def _start_flush(self) -> None:
         task = asyncio.ensure_future(self.flush())
@@ -183,24 +192,54 @@ class Audit:
         task.add_done_callback(self._tasks.discard)
 
     async def flush(self) -> None:
-        """Send the buffered records now."""
+        """Send the buffered records now.
+
+        A removed node passes them on to the members, over the connections that it still has.
+        """
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         pending, self._pending = self._pending, Counter()
         parts, self._parts = self._parts, {}
+        last_ms, self._last_ms = self._last_ms, {}
         self._refused.clear()
         if pending:
-            records = [_merged(record, count, parts[record]) for record, count in pending.items()]
+            records = [_merged(record, count, parts[record], last_ms[record]) for record, count in pending.items()]
             with suppress(ClusterError):  # a node without its replica exits soon anyway
                 await self.client.shard_0.append_audit_records(records, timeout_ms=TIMEOUT_MS)
+        if self._is_removed:
+            await (await AuditFiles.fetch(self.client.shard_0)).copy_from(self.client.node)
+
+    async def record_removal(self, request: web.Request, node: str) -> None:
+        """Write the record of a successful request to remove `node` now, because that node may be stopped next."""
+        self.record(request, 200)
+        del request[CHANGE]
+        if node == self.client.node:
+            self._is_removed = True
+        await self.flush()
+
+    async def keep_log_of(self, node: str) -> list[str]:
+        """Copy the audit log of a member that is about to be removed. Return the members that now have it.
+
+        The result is empty if the member is down, or if all others run the last release. Raises `ClusterError` if
+        copying fails.
+        """
+        if not (await AuditFiles.fetch(self.client.shard_0)).heirs_of(node):
+            return []
+        await asyncio.sleep(FLUSH_INTERVAL_S)  # its gateways send their buffered records
+        if heirs := await (await AuditFiles.fetch(self.client.shard_0)).copy_from(node):
+            return heirs
+        raise ClusterError(
+            "not_done", f"the audit log of {node} could not be copied; to remove {node} without its log, stop it first"
+        )
 
 
 def _without_secrets(name: str) -> str:
     return hide_secrets(name[: 2 * NAME_CHARACTERS_MAX])
 
 
-def _merged(record: ChangeRecord, count: int, parts: list[str]) -> ChangeRecord:
+def _merged(record: ChangeRecord, count: int, parts: list[str], at_ms: int) -> ChangeRecord:
+    record = msgspec.structs.replace(record, at_ms=at_ms)
     if count == 1:
         return msgspec.structs.replace(record, on="/".join((record.on, *parts)))
     listed = (Detail("items", new=", ".join(parts)),) if parts and not record.refusal else ()

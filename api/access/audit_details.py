@@ -6,49 +6,38 @@ bodies and attributes of messages, and filters, which may quote these or a failu
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any
 
 import msgspec
 
 from trimaran.api.input.grants import write_trust
 from trimaran.cluster.audit import Detail
-from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.router import ShardRouter
+from trimaran.storage import records
 from trimaran.storage.operations.access_keys import (
     AccessKeyCreated,
     AccessKeyEdited,
-    AccessKeyList,
     CreateAccessKey,
-    ListAccessKeys,
     RevokeAccessKey,
 )
 from trimaran.storage.operations.aws import AddSigningKey
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption
-from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import ChangeMessage
 from trimaran.storage.operations.owners import SetOwner
 from trimaran.storage.operations.push.commands import PutHttpSubscription, PutPushTarget
-from trimaran.storage.operations.queues import DeleteQueue, GetQueue, Purged, PutQueue, QueueInfo
-from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota, QuotaList
+from trimaran.storage.operations.queues import DeleteQueue, Purged, PutQueue
+from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.redrive import CancelRedrive, RedriveTask, Retried, StartRedrive
 from trimaran.storage.operations.registrations import (
     DeleteRegistration,
-    GetRegistration,
     PutRegistration,
-    RegistrationList,
 )
-from trimaran.storage.operations.schedules import DeleteSchedule, GetSchedule, PauseSchedule, PutSchedule, ScheduleInfo
+from trimaran.storage.operations.schedules import DeleteSchedule, PauseSchedule, PutSchedule
 from trimaran.storage.operations.topics import (
     DeleteSubscription,
     DeleteTopic,
-    GetTopic,
-    ListSubscriptions,
     PutSubscription,
     PutTopic,
-    SubscriptionList,
-    TopicInfo,
 )
 from trimaran.storage.options import Plan
 from trimaran.storage.records import AccessKey, Quota
@@ -56,8 +45,7 @@ from trimaran.storage.settings import DEFAULTS, QueueSettings
 
 VALUE_CHARACTERS_MAX = 200
 DETAILS_BYTES_MAX = 3000
-"""The size at which a record's details end, so that the latest records of a node fit into one frame."""
-READ_TIMEOUT_MS = 1000
+"""The size at which a record's details end, so that one request cannot displace many records."""
 _PLAN = ("queue", "topic", "routing_key", "cron", "every_ms", "time_zone", "overlap", "catch_up", "paused")
 _SUBSCRIPTION = ("queue", "pattern", "filter", "filter_on", "enveloped", "dead_letter_queue")
 _QUOTA = ("queues", "topics", "schedules", "parties", "stored_bytes", "requests_per_s")
@@ -71,63 +59,35 @@ class _Hidden(msgspec.Struct, frozen=True):
     value: object
 
 
-async def read_old_values(client: ShardRouter, operation: Operation) -> Values:
-    """Read the values that an operation is about to replace; none if it creates the resource, or if the read fails.
-
-    Unless the operation is conditional, a concurrent change may come between this read and the operation.
-    """
+def _old_values(operation: Operation, record: bytes | None) -> Values:
+    """Return the values of the `record` that an operation has replaced; none if it is new or unknown."""
+    if isinstance(operation, PutQueue) and operation.instead_of is not None:
+        return _settings(operation.instead_of)
+    if record is None:
+        return {}
     match operation:
-        case PutQueue(instead_of=QueueSettings() as settings):
-            return _settings(settings)
-        case RaiseLevel():
-            return {"level": client.status().level}
-    if (query := _query_for(operation)) is not None:
-        with suppress(ClusterError):
-            return _old_values(operation, (await client.submit(query, timeout_ms=READ_TIMEOUT_MS)).outcome)
-    return {}
-
-
-def _query_for(operation: Operation) -> Operation | None:
-    match operation:
-        case PutQueue(only_new=False) | DeleteQueue():
-            return GetQueue(operation.queue)
-        case PutSchedule() | PauseSchedule() | DeleteSchedule():
-            return GetSchedule(operation.schedule)
-        case PutTopic() | DeleteTopic():
-            return GetTopic(operation.topic)
+        case DeleteQueue():
+            return {"messages": records.decode_queue(record).messages}
+        case PutQueue():
+            return _settings(records.decode_queue(record).settings)
+        case PauseSchedule():
+            return {"paused": records.decode_schedule(record).plan.paused}
+        case PutSchedule() | DeleteSchedule():
+            return _plan(records.decode_schedule(record).plan)
+        case DeleteTopic():
+            return {"subscriptions": records.decode_topic(record).subscriptions}
+        case PutTopic():
+            topic = records.decode_topic(record)
+            return {"fifo": topic.fifo} | _labels({name: topic.labels.get(name, "") for name in operation.labels})
         case PutSubscription() | DeleteSubscription():
-            return ListSubscriptions(operation.topic, only=operation.name)
+            return _subscription(records.decode_subscription(record))
         case PutRegistration() | DeleteRegistration():
-            return GetRegistration(operation.kind, operation.id)
-        case PutQuota() | DeleteQuota():
-            return ListQuotas()
+            return _fields(records.decode_registration(record), ("name", "type"))
+        case PutQuota(quota=Quota(pattern=pattern)) | DeleteQuota(pattern=pattern):
+            quotas = records.decode_quotas(record)
+            return next((_fields(quota, _QUOTA) for quota in quotas if quota.pattern == pattern), {})
         case RevokeAccessKey():
-            return ListAccessKeys()
-    return None
-
-
-def _old_values(operation: Operation, found: Outcome) -> Values:
-    match operation, found:
-        case DeleteQueue(), QueueInfo() as queue:
-            return {"messages": queue.ready + queue.leased + queue.delayed + queue.dead}
-        case _, QueueInfo() as queue:
-            return _settings(queue.settings)
-        case PauseSchedule(), ScheduleInfo() as info:
-            return {"paused": info.schedule.plan.paused}
-        case _, ScheduleInfo() as info:
-            return _plan(info.schedule.plan)
-        case DeleteTopic(), TopicInfo() as topic:
-            return {"subscriptions": topic.subscriptions}
-        case PutTopic() as put, TopicInfo() as topic:
-            return {"fifo": topic.fifo} | _labels({name: topic.labels.get(name, "") for name in put.labels})
-        case _, SubscriptionList(subscriptions=[subscription]):
-            return _subscription(subscription)
-        case _, RegistrationList(registrations=[registration]):
-            return _fields(registration, ("name", "type"))
-        case ((PutQuota(quota=Quota(pattern=pattern)) | DeleteQuota(pattern=pattern)), QuotaList() as listed):
-            return next((_fields(quota, _QUOTA) for quota in listed.quotas if quota.pattern == pattern), {})
-        case RevokeAccessKey() as revoke, AccessKeyList() as listed_keys:
-            return next((_key(key) for key in listed_keys.keys if key.id == revoke.id), {})
+            return _key(records.decode_access_key(record))
     return {}
 
 
@@ -175,8 +135,6 @@ def _new_values(operation: Operation, outcome: Outcome) -> Values:
             return {"moved": task.redrive.moved}
         case SetOwner() as owner, _:
             return {"scope": owner.scope}
-        case RaiseLevel() as level, _:
-            return {"level": level.level}
         case _, Purged() as purged:
             return {"purged": purged.count}
         case _, Retried() as retried:
@@ -184,8 +142,9 @@ def _new_values(operation: Operation, outcome: Outcome) -> Values:
     return {}
 
 
-def describe_change(operation: Operation, old: Values, outcome: Outcome) -> tuple[Detail, ...]:
-    """Return the values that a successful operation has set, changed or removed."""
+def describe_change(operation: Operation, replaced: bytes | None, outcome: Outcome) -> tuple[Detail, ...]:
+    """Return the values that a successful operation has set, changed or removed. `replaced` is the old record."""
+    old = _old_values(operation, replaced)
     new = _new_values(operation, outcome)
     if isinstance(outcome, AccessKeyEdited):
         old = _values_of_edit(outcome.old, outcome.key, "removed")

@@ -7,19 +7,21 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit
-from trimaran.api.native.admin.audit_search import AuditFilter
+from trimaran.api.native.admin.audit_search import TEXT_CHARACTERS_MAX
 from trimaran.api.responses import AuditOut
-from trimaran.cluster.audit import KEPT
 
 PAGE_SIZE = 100
+_TIMES = ("since", "until")
+_FILTERS = ("contains", "key", "action", "resource", "outcome", *_TIMES)
 
 
 async def show(visit: Visit) -> web.Response:
     """Show one page of the audit log of all nodes, with the filters in the query string."""
     query = visit.request.query
-    filters = {name: text for name in AuditFilter._fields if (text := query.get(name, "").strip())}
+    filters = {name: text for name in _FILTERS if (text := query.get(name, "").strip())}
     start = {"start": query["start"]} if query.get("start") else {}
-    found = await visit.get("/v1/audit", returns=AuditOut, limit=PAGE_SIZE, **filters, **start)
+    in_utc = {name: f"{filters[name]}Z" for name in _TIMES if name in filters}  # the form's times have no offset
+    found = await visit.get("/v1/audit", returns=AuditOut, limit=PAGE_SIZE, **(filters | in_utc), **start)
     return await visit.render(
         "audit_log.html",
         changes=found["changes"],
@@ -27,7 +29,8 @@ async def show(visit: Visit) -> web.Response:
         filters=filters,
         is_first_page=not start,
         next_page=urlencode(filters | {"start": found["next"]}) if "next" in found else "",
-        kept=KEPT,
+        searched=found["searched"],
+        text_max=TEXT_CHARACTERS_MAX,
     )
 
 

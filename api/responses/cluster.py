@@ -26,9 +26,18 @@ class AuditedChangeOut(TypedDict):
     outcome: Literal["done", "refused", "unknown"]
 
 
+class AuditCoverageOut(TypedDict):
+    node: str
+    changes_since: str | None
+    refusals_since: str | None
+    removed: bool
+    partial: bool
+
+
 class AuditOut(TypedDict):
     changes: list[AuditedChangeOut]
     silent: list[str]
+    searched: list[AuditCoverageOut]
     next: NotRequired[str]
 
 

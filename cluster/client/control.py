@@ -25,7 +25,6 @@ from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import (
     CONTROL_REQUEST,
     AuditRequest,
-    AuditResponse,
     ConsumersReport,
     ConsumersRequest,
     ConsumersResponse,
@@ -53,6 +52,7 @@ from trimaran.cluster.network.wire import (
 )
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.names import node_of, shard_of
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Outcome, OutcomeT, Query, is_query
 from trimaran.storage.operations.refusals import Refused
@@ -97,6 +97,10 @@ class ControlClient:
         self._changes: dict[int, _PendingChange] = {}
         self._leader_reported = asyncio.Event()
         self._no_majority = NO_MAJORITY
+        self._observe = observe
+        self._was_removed = False
+        self.on_removed: Callable[[], None] = lambda: None
+        """Called once, when this node learns that it was removed from the cluster."""
         self.links = self._links_type(
             node,
             own,
@@ -106,7 +110,7 @@ class ControlClient:
             on_leader=self._on_leader,
             on_own_lost=self._on_own_lost,
             on_isolated=self._on_isolated,
-            on_report=observe,
+            on_report=self._on_any_report,
         )
 
     def _on_outcomes(self, payload: memoryview, source: Connection) -> None:
@@ -120,6 +124,12 @@ class ControlClient:
         self._leader_reported.set()
         for change in self._changes.values():
             self._send_change(change, leader)
+
+    def _on_any_report(self, name: str, report: Report) -> None:
+        self._observe(name, report)
+        if self.is_removed and not self._was_removed:
+            self._was_removed = True
+            self.on_removed()
 
     def _on_own_lost(self) -> None:
         for future in self._responses.values():
@@ -356,12 +366,9 @@ class ControlClient:
 
     async def replica_metrics(self, name: str, *, timeout_ms: int) -> ShardMetrics:
         """Return the metrics of a replica of this data shard, or of one that is copying it. Raises `ClusterError`."""
-        link = self.links.of(name)
-        if link is None or link.connection is None:
-            raise ClusterError("not_done", f"the replica {name} is unreachable")
         # The gateway's own metrics are reported only to shard 0.
         request = partial(MetricsRequest, name="", own=GatewayMetrics())
-        response = await self._request(request, timeout_ms, link.connection)
+        response = await self.ask_member(name, request, timeout_ms=timeout_ms)
         assert isinstance(response, MetricsResponse)
         return response.shard
 
@@ -369,15 +376,20 @@ class ControlClient:
         """Add records to the audit log of this node. Raises `ClusterError`."""
         await self._request(lambda number: AuditRequest(number, records, 0), timeout_ms)
 
-    async def audit_records(self, limit: int, *, timeout_ms: int) -> tuple[list[ChangeRecord], list[str]]:
-        """Return each node's latest `limit` audit records, newest first, and the nodes that did not respond."""
-        links = {member.name: self.links.of(member.name) for member in self.links.members}
-        links[self._node] = self.links.own
-        replicas = {name: link.connection if link else None for name, link in links.items()}
-        found = await self._request_all(lambda number: AuditRequest(number, [], limit), timeout_ms, replicas)
-        records = [record for each in found.values() if isinstance(each, AuditResponse) for record in each.records]
-        unreachable = [name for name, each in found.items() if each is None]
-        return records, unreachable
+    def member_levels(self) -> dict[str, int | None]:
+        """Return the highest level that each member and this node support, or None for one that is not connected."""
+        reports = self.reports()
+        levels = {name: reports[name].level_max if name in reports else None for name in self._member_connections()}
+        return levels | {self._node: LEVEL_MAX}
+
+    async def ask_member(
+        self, name: str, request: Callable[[int], ControlRequest], *, timeout_ms: int
+    ) -> ControlResponse:
+        """Send a request to the replica `name`, and return its response. Raises `ClusterError`."""
+        link = self.links.of(name)
+        if link is None or link.connection is None:
+            raise ClusterError("not_done", f"the replica {name} is unreachable")
+        return await self._request(request, timeout_ms, link.connection)
 
     async def read_local(self, query: Returns[OutcomeT], *, timeout_ms: int) -> LocalReadResponse[OutcomeT | Refused]:
         """Answer `query` from the local replica's applied state, however stale. Raises `ClusterError`."""
@@ -390,10 +402,7 @@ class ControlClient:
 
     async def read_from(self, name: str, query: Query, *, timeout_ms: int) -> Outcome:
         """Answer `query` from the applied state of the replica `name`. Raises `ClusterError`."""
-        link = self.links.of(name)
-        if link is None or link.connection is None:
-            raise ClusterError("not_done", f"the replica {name} is unreachable")
-        response = await self._request(partial(LocalReadRequest, query=query), timeout_ms, link.connection)
+        response = await self.ask_member(name, partial(LocalReadRequest, query=query), timeout_ms=timeout_ms)
         assert isinstance(response, LocalReadResponse)
         return response.outcome
 

@@ -8,7 +8,7 @@ from trimaran.storage.operations.entry import OutcomeT_co
 
 
 class Reply(NamedTuple, Generic[OutcomeT_co]):
-    """An outcome, and its block of message bodies. The block is empty for outcomes that carry no messages."""
+    """An outcome and its block: message bodies, the records that a command has replaced, or nothing."""
 
     outcome: OutcomeT_co
     block: memoryview

@@ -434,7 +434,7 @@ class Leadership:
             if receive is not None:
                 self.receives.release_claim(receive)
             if receive is None or type(outcome) is not Received or receive.only_wait:
-                self._outcomes.reply(request, outcome, b"", applied.encoded)
+                self._outcomes.reply(request, outcome, applied.replaced, applied.encoded)
             elif outcome.deliveries:
                 held, block = deliverer.received(receive.queue, outcome)
                 if receive.push_version:

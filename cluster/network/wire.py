@@ -19,7 +19,7 @@ from typing import Generic, Literal
 
 import msgspec
 
-from trimaran.cluster.audit import ChangeRecord
+from trimaran.cluster.audit import AuditFile, ChangeRecord
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.raft.messages import SnapshotChunk, SnapshotRequest
 from trimaran.storage.dates import Calendar
@@ -433,6 +433,43 @@ class AuditResponse(msgspec.Struct, array_like=True, frozen=True, tag=6):
     records: list[ChangeRecord]
 
 
+class AuditFilesRequest(msgspec.Struct, array_like=True, frozen=True, tag=160):
+    """Requests the list of a node's audit files. Response: `AuditFilesResponse`."""
+
+    number: int
+
+
+class AuditReadRequest(msgspec.Struct, array_like=True, frozen=True, tag=161):
+    """Requests a piece of an audit file. Response: `AuditFilesResponse`."""
+
+    number: int
+    file: AuditFile
+    offset: int
+    size: int
+
+
+class AuditCopyRequest(msgspec.Struct, array_like=True, frozen=True, tag=162):
+    """Asks a node to keep a piece of another node's audit file. Response: `AuditFilesResponse`."""
+
+    number: int
+    file: AuditFile
+    offset: int
+    data: bytes
+
+
+class AuditFilesResponse(msgspec.Struct, array_like=True, frozen=True, tag=160):
+    """The list or the piece that was requested. If the request has failed, `error` has the reason."""
+
+    number: int
+    files: list[AuditFile] = []
+    data: bytes = b""
+    error: str = ""
+
+
+AuditLogRequest = AuditRequest | AuditFilesRequest | AuditReadRequest | AuditCopyRequest
+"""Only a replica that supports `AUDIT_FILES_LEVEL` can decode the last three."""
+
+
 class ResyncRequest(msgspec.Struct, array_like=True, frozen=True, tag=7):
     """Asks this replica to replace its state with a snapshot from `source`. Response: `ResyncResponse`."""
 
@@ -661,7 +698,7 @@ ControlRequest = (
     | MemberChangeRequest
     | ScrubRequest
     | MetricsRequest
-    | AuditRequest
+    | AuditLogRequest
     | ResyncRequest
     | PublishChecks
     | GatewayHeartbeat
@@ -680,6 +717,7 @@ ControlResponse = (
     | ScrubResponse
     | MetricsResponse
     | AuditResponse
+    | AuditFilesResponse
     | ResyncResponse
     | KeyUsageResponse
     | ResourcesResponse

@@ -31,8 +31,10 @@ from trimaran.cluster.network.wire import (
     OUTCOMES,
     PING,
     REPORT,
+    AuditCopyRequest,
+    AuditFilesRequest,
+    AuditReadRequest,
     AuditRequest,
-    AuditResponse,
     BackupHoldRequest,
     BackupLogRequest,
     BackupSnapshotRequest,
@@ -68,6 +70,7 @@ from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.replica.backup_source import refusal_of
 from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.stub import RepairStub
+from trimaran.cluster.replica_process.audit_requests import answer_audit_request
 from trimaran.cluster.replica_process.consumers import ConsumersRelay
 from trimaran.cluster.replica_process.digests import Digests
 from trimaran.cluster.runtime import garbage_collection
@@ -286,10 +289,8 @@ class Gateways:
                 shard = self._measure()
                 shard.gateways = len(self._gateway_hellos())
                 _respond(gateway, MetricsResponse(request.number, shard, dict(self._metrics.values())))
-            case AuditRequest():
-                named = [msgspec.structs.replace(record, node=self._node) for record in request.records]
-                self._audit.append(named)
-                _respond(gateway, AuditResponse(request.number, self._audit.latest(request.limit)))
+            case AuditRequest() | AuditFilesRequest() | AuditReadRequest() | AuditCopyRequest():
+                _respond(gateway, answer_audit_request(self._audit, request))
             case KeyUsageRequest():
                 self._key_usage.add(request.used_ms)
                 if request.number:

@@ -136,7 +136,7 @@ class ReplicaProcess:
             add_member_error=None if config.listen else NO_RAFT_PORT,
             tick_soon=self._ticks.tick_soon,
             tick_by=self._ticks.tick_by,
-            audit=AuditLog(directory / "audit.log"),
+            audit=AuditLog(assignment.name, directory),
             key_usage=KeyUsage(directory / "key-usage.log"),
             capacity=self._capacity,
             own_gateways=0 if config.replica else config.gateways,

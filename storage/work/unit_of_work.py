@@ -94,6 +94,8 @@ class UnitOfWork:
         self.is_upgrade = False
         """Whether the entry has changed the level or the migration record."""
         self.is_calendar_changed = False
+        self.replaced = b""
+        """What the current operation has replaced (`storage.work.replaced`). It is not stored."""
         self.sessions: dict[int, OpenSession] = {}
         self.keys: dict[str, OpenIdempotencyKeys] = {}
         """The idempotency records that the entry has touched, by access key."""
@@ -225,6 +227,10 @@ class UnitOfWork:
             assert record is not None, "a named queue has a record"
             queue = self._cache(records.decode_queue(record))
         return queue
+
+    def cached_queue(self, name: str) -> Queue | None:
+        """Return the queue called `name` if this entry has loaded it. Its record in the state may then be outdated."""
+        return self._queues.get(name)
 
     def queue_by_number(self, number: int) -> Queue | None:
         """Return the queue with this number, or None if it was purged or deleted."""

@@ -6,7 +6,8 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from tests.access.fakes import ADMIN, DOWN, NOW_S, SHOP, Request
+from tests.access.fakes import ADMIN, NOW_S, SHOP, Request
+from trimaran.api.access import audit_details
 from trimaran.api.access.audit import (
     AUDIT,
     CHANGE,
@@ -17,17 +18,16 @@ from trimaran.api.access.audit import (
     add_details,
     changed_by,
 )
-from trimaran.api.access.audit_details import DETAILS_BYTES_MAX, describe_change, read_old_values
+from trimaran.api.access.audit_details import DETAILS_BYTES_MAX, describe_change
 from trimaran.cluster.audit import ChangeRecord, Detail
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.access_keys import CreateAccessKey, RevokeAccessKey
 from trimaran.storage.operations.aws import AddSigningKey
 from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption
-from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import ChangeMessage
 from trimaran.storage.operations.owners import SetOwner
 from trimaran.storage.operations.push.commands import PutPushTarget
-from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, PutQueue, QueueInfo
+from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, PutQueue
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.redrive import CancelRedrive, RedriveTask, StartRedrive
 from trimaran.storage.operations.registrations import DeleteRegistration, PutRegistration
@@ -35,10 +35,11 @@ from trimaran.storage.operations.schedules import PauseSchedule, PutSchedule
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.topics import DeleteSubscription, DeleteTopic, PutSubscription, PutTopic
 from trimaran.storage.options import Plan
-from trimaran.storage.records import KeyGrant, Quota, Trust
+from trimaran.storage.records import KeyGrant, Quota, Trust, encode
 from trimaran.storage.records.push import PushSettings
 from trimaran.storage.records.tasks import RedriveFilter
 from trimaran.storage.settings import QueueSettings
+from trimaran.storage.work.replaced import decode_replaced
 
 TASK = RedriveTask("q", SimpleNamespace(task=7, moved=3))
 PAUSED = QueueSettings(paused=True)
@@ -71,7 +72,8 @@ async def test_audit_records_are_merged_and_sent_after_each_interval(node, clock
         clock.advance(FLUSH_INTERVAL_S)
         assert node.app[AUDIT]._tasks, "the event loop holds a task only weakly"
         await asyncio.sleep(0)
-        assert node.audited == [ChangeRecord(NOW_S * 1000, "", ADMIN, "", "change", "q", 200, times=2)] * count
+        times_ms = [NOW_S * 1000, NOW_S * 1000 + 500][:count]
+        assert node.audited == [ChangeRecord(at_ms, "", ADMIN, "", "change", "q", 200, times=2) for at_ms in times_ms]
     await asyncio.sleep(0)
     assert not node.app[AUDIT]._tasks
 
@@ -109,6 +111,11 @@ async def test_audit_limits_distinct_refusals_for_each_key_and_interval(node):
         assert await flushed(node) == [("0", 2), *((name, 1) for name in single)]
 
 
+async def details_of(node, operation):
+    outcome, block = await node.submit(operation, timeout_ms=1)
+    return describe_change(operation, decode_replaced(block).record if block else None, outcome)
+
+
 def shown(details):
     return "; ".join(f"{each.name} {each.old or ''}>{each.new or ''}" for each in details)
 
@@ -136,7 +143,6 @@ def shown(details):
         (PutRegistration("producer", "p", "n", "t"), DeleteRegistration("producer", "p"), "name n>; type t>"),
         (None, KEY, f"id >{SHOP}; roles >viewer; queues >a, b; trusts.1 >i:sub=v; grants.2 >producer:c"),
         (KEY, RevokeAccessKey(SHOP), "roles viewer>; queues a, b>; trusts.1 i:sub=v>; grants.2 producer:c>"),
-        (None, RaiseLevel(LEVEL_MAX), ""),
     ],
     ids=lambda value: type(value).__name__,
 )
@@ -144,8 +150,7 @@ async def test_audit_details_compare_with_the_stored_values(node, earlier, opera
     node.add_key(ADMIN)
     for each in filter(None, (PutQueue("q", QueueSettings()), PutTopic("t"), earlier)):
         node.change(each)
-    old = await read_old_values(node, operation)
-    assert shown(describe_change(operation, old, (await node.submit(operation, timeout_ms=1)).outcome)) == expected
+    assert shown(await details_of(node, operation)) == expected
 
 
 @pytest.mark.parametrize(
@@ -166,19 +171,20 @@ async def test_audit_details_compare_with_the_stored_values(node, earlier, opera
     ids=lambda value: type(value).__name__,
 )
 def test_audit_details_show_new_values_but_no_content(operation, outcome, expected):
-    assert shown(describe_change(operation, {}, outcome)) == expected
+    assert shown(describe_change(operation, None, outcome)) == expected
 
 
-async def test_audit_details_count_all_messages_of_a_deleted_queue_if_it_can_be_read(node):
-    node.refuses_with = QueueInfo("q", PAUSED, 0, ready=1, leased=2, delayed=4, bytes=99, dead=8)
-    assert await read_old_values(node, DeleteQueue("q")) == {"messages": 15}
-    node.fails_with = DOWN
-    assert await read_old_values(node, DeleteQueue("q")) == {}
+def test_audit_details_count_all_messages_of_a_deleted_queue_if_they_are_known(node):
+    node.change(PutQueue("q", PAUSED))
+    queue = msgspec.structs.replace(find_queue(node.store, "q"), ready=1, leased=2, delayed=4, dead=8)
+    assert shown(describe_change(DeleteQueue("q"), encode(queue), None)) == "messages 15>"
+    assert describe_change(DeleteQueue("q"), None, None) == ()
 
 
 @pytest.mark.parametrize(("short_by", "omitted"), [(0, "5"), (1, "4")])
-def test_audit_details_put_settings_first_and_end_at_their_size_limit(short_by, omitted):
+def test_audit_details_put_settings_first_and_end_at_their_size_limit(short_by, omitted, monkeypatch):
     value = "v" * (DETAILS_BYTES_MAX // 20 - len(msgspec.json.encode(Detail("a.10", ""))))
     old = {f"a.{number}": value for number in range(10, 34)} | {"last": value[short_by:]}
-    first, *_, last = describe_change(DeleteTopic("t"), old, None)
+    monkeypatch.setattr(audit_details, "_old_values", lambda *_: old)
+    first, *_, last = describe_change(DeleteTopic("t"), None, None)
     assert (first.name, last) == ("last", Detail("more", new=omitted))

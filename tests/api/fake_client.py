@@ -8,7 +8,6 @@ from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from typing import Any
 
-import msgspec
 from aiohttp import ClientSession, TCPConnector
 from aiohttp.typedefs import Middleware
 
@@ -33,10 +32,11 @@ from trimaran.cluster.metrics import GatewayMetrics, PeerMetrics, ProcessMetrics
 from trimaran.cluster.network.wire import LocalReadResponse, MetricsResponse, Report, ResourcesResponse, ScrubReport
 from trimaran.cluster.presence import Announcer
 from trimaran.cluster.replica.shards.layout import Layout
+from trimaran.cluster.replica_process.audit_requests import answer_audit_request
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.filters.budget import Budget
 from trimaran.storage.filters.indexer import Indexer
-from trimaran.storage.levels import read_level
+from trimaran.storage.levels import LEVEL_MAX, read_level
 from trimaran.storage.lookup import find_queue, read_key_record
 from trimaran.storage.machine import apply
 from trimaran.storage.operations.command import level_of
@@ -79,7 +79,7 @@ class FakeClient(ShardRouter, ShardClient):
         self.handed_in: list[GatewayMetrics] = []
         self.others: dict[str, GatewayMetrics] = {}
         self.found: list[Finding] = []
-        self.audit, self.silent = AuditLog(None), list[str]()
+        self.audit, self.silent = AuditLog("n1", None), list[str]()
         self.key_uses = KeyUsage(None)
         self._calls = {}
         self._release_tasks = set()
@@ -187,9 +187,9 @@ class FakeClient(ShardRouter, ShardClient):
         entry = encode_entry(self.now_ms, [found.raw])
         self.store.begin()
         self.store.append(index, 1, entry)
-        outcome = apply(self.store, index, entry).applied[0].outcome
+        (applied,) = apply(self.store, index, entry).applied
         self.store.commit()
-        return Reply(outcome, memoryview(b""))
+        return Reply(applied.outcome, memoryview(applied.replaced))
 
     def lead(self) -> None:
         """Do the leader's background work: run the due redrive steps, and fire the due schedules."""
@@ -256,10 +256,13 @@ class FakeClient(ShardRouter, ShardClient):
         return MetricsResponse(1, shard, self.others | {name: own})
 
     async def append_audit_records(self, records: list[ChangeRecord], *, timeout_ms: int) -> None:
-        self.audit.append(msgspec.structs.replace(record, node="n1") for record in records)
+        self.audit.append(records)
 
-    async def audit_records(self, limit: int, *, timeout_ms: int) -> tuple[list[ChangeRecord], list[str]]:
-        return self.audit.latest(limit), self.silent
+    def member_levels(self) -> dict[str, int | None]:
+        return {"n1": LEVEL_MAX} | dict.fromkeys(self.silent)
+
+    async def ask_member(self, name: str, request, *, timeout_ms: int):
+        return answer_audit_request(self.audit, request(1))
 
     async def consumer_reports(self, request: object, *, timeout_ms: int) -> list:
         return [(node, None) for node in self.silent]

@@ -26,8 +26,11 @@ from trimaran.storage.operations.backup import MarkRestored, RecordBackup
 from trimaran.storage.operations.entry import is_query
 from trimaran.storage.operations.key_record import RequireEncryption
 from trimaran.storage.operations.push.commands import PutHttpSubscription
-from trimaran.storage.operations.quotas import ListQuotas
+from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.operations.quotas import PutQuota
 from trimaran.storage.operations.refusals import QUEUE_LIMIT, Refused
+from trimaran.storage.records import Quota
+from trimaran.storage.settings import QueueSettings
 
 ADMIN, SHOP = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1"
 AS_ADMIN = {"Authorization": basic(ADMIN, "secret")}
@@ -183,9 +186,9 @@ NATIVE: dict[str, list[Any]] = {
     "cluster": [
         always("POST /v1/cluster/scrub"),
         Step("PUT /v1/cluster/members/n2", {"address": "b:1"}, (True,), {}),
-        never("PUT /v1/cluster/members/n1", {"address": "a:1"}),
+        always("PUT /v1/cluster/members/n1", {"address": "a:1"}),
         Step("PATCH /v1/cluster/members/n1", {"address": "b:2"}, (True,), {}),
-        never("PATCH /v1/cluster/members/n1", {"address": "a:1"}),
+        always("PATCH /v1/cluster/members/n1", {"address": "a:1"}),
         Step("DELETE /v1/cluster/members/n2", None, (True,), {}),
         never("PUT /v1/cluster/level", {"level": LEVEL_MAX}),
         never("POST /v1/cluster/resync", {"source": "n1"}),
@@ -398,19 +401,45 @@ async def test_audit_records_a_change_whose_next_step_is_refused(protocol: str) 
         assert [each["name"] for each in record["details"]] == ["labels.DeliveryPolicy"]
 
 
-async def test_audit_records_a_command_whose_resource_cannot_be_read_first() -> None:
+async def test_audit_records_a_command_whose_outcome_lacks_the_replaced_records() -> None:
     async with gateway() as node:
         await ask(node, "PUT", "/v1/quotas/a*", {"queues": 3})
         submit = node.client.submit
 
-        async def without_quotas(operation, block=b"", *, timeout_ms):
-            if isinstance(operation, ListQuotas):
-                raise unknown()
-            return await submit(operation, block, timeout_ms=timeout_ms)
+        async def as_after_a_retry(operation, block=b"", *, timeout_ms):
+            reply = await submit(operation, block, timeout_ms=timeout_ms)
+            return reply if is_query(operation) else reply._replace(block=memoryview(b""))
 
-        node.client.submit = without_quotas
+        node.client.submit = as_after_a_retry
         await ask(node, "PUT", "/v1/quotas/a*", {"queues": 3})
         assert await count(node) == 2
+
+
+@pytest.mark.parametrize(
+    ("path", "field", "concurrent"),
+    [
+        ("/v1/quotas/a*", "queues", PutQuota(Quota("a*", queues=2000))),
+        ("/v1/queues/jobs", "lease_ms", PutQueue("jobs", QueueSettings(lease_ms=2000))),
+    ],
+)
+async def test_audit_records_the_reversal_of_a_concurrent_change(path, field, concurrent) -> None:
+    async with gateway() as node:
+        await ask(node, "PUT", path, {field: 1000})
+        submit = node.client.submit
+        before_commands(node, lambda _: submit(concurrent, timeout_ms=1))
+        await ask(node, "PUT", path, {field: 1000})
+        assert {"name": field, "old": "2000", "new": "1000"} in (await records(node))[0]["details"]
+
+
+async def test_audit_records_the_adoption_of_an_unchanged_resource() -> None:
+    async with keyed_gateway() as node:
+        await keys(node)
+        make_key(node, KEY_ID, SECRET, "manager")
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        await ask(node, "PUT", "/v1/schedules/s", PLAN)
+        for _ in range(2):
+            await ask(node, "PUT", "/v1/schedules/s", PLAN, Authorization=basic(KEY_ID, SECRET))
+        assert [each["times"] for each in await records(node) if each["key"] == KEY_ID] == [1]
 
 
 async def test_audit_ignores_a_console_form_that_changes_nothing() -> None:

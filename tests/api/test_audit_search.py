@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 from tests.api.fake_client import START_MS, Gateway, gateway
 from tests.api.validated_requests import ask
+from tests.cluster.audit_members import Members
 from tests.console.visitor import Visitor
-from trimaran.api.native.admin.audit_search import AuditFilter, Cursor, find_page
 from trimaran.cli.main import run
-from trimaran.cluster.audit import KEPT, ChangeRecord, Detail
+from trimaran.cluster.audit import ChangeRecord, Detail
 
 PURGE = ChangeRecord(START_MS, "n1", "TRIOPS", "10.0.0.7", "purge queue", "orders", 200, key_note="On call")
 RECORDS = [
@@ -25,13 +25,17 @@ RECORDS = [
     replace(PURGE, what="change queue", on="<b>", details=(Detail("lease_ms", "5000", "7000"),), holder="sso:ann"),
     replace(PURGE, what="cancel message", on="jobs/7", status=499),
 ]
+RECORDS = [replace(each, at_ms=START_MS + 500 - 86_400_000 * days) for days, each in enumerate(RECORDS)]
+"""One record a day, back from 2023-11-14T22:13:20.500Z."""
 
 
-def with_records(node: Gateway, records: list[ChangeRecord]) -> None:
-    async def audit_records(limit: int, *, timeout_ms: int) -> tuple[list[ChangeRecord], list[str]]:
-        return records, []
-
-    node.client.audit_records = audit_records
+def with_records(node: Gateway, records: list[ChangeRecord]) -> Members:
+    """Give the gateway a cluster whose nodes have `records`, which are ordered newest first."""
+    members = Members(None, *{each.node for each in records})
+    for record in reversed(records):
+        members.logs[record.node].append([record])
+    node.client.member_levels, node.client.ask_member = members.member_levels, members.ask_member
+    return members
 
 
 async def command(node: Gateway, capsys: pytest.CaptureFixture[str], *flags: str) -> list[str]:
@@ -58,6 +62,8 @@ async def test_audit_filters_are_the_same_everywhere(capsys: pytest.CaptureFixtu
             ({"key": "ann"}, ["<b>"]),
             ({"contains": "lease_ms"}, ["<b>"]),
             ({"contains": "purge queue orders"}, ["orders"]),
+            ({"contains": "PURGE orders"}, ["orders"]),
+            ({"contains": "purge jobs"}, []),
             ({"resource": '"><i>&'}, []),
         ):
             query = urlencode(filters)
@@ -68,41 +74,43 @@ async def test_audit_filters_are_the_same_everywhere(capsys: pytest.CaptureFixtu
             assert page.form(**{name: text for name, text in filters.items() if name != "outcome"})
 
 
-@pytest.mark.parametrize("field", ["start", "outcome"])
-async def test_audit_refuses_an_invalid_parameter(field: str) -> None:
+async def test_audit_filters_by_time_and_shows_what_it_has_searched(capsys: pytest.CaptureFixture[str]) -> None:
     async with gateway() as node:
-        response = await ask(node, "GET", f"/v1/audit?{field}=x")
-        assert (response.status, response["field"]) == (400, field)
+        with_records(node, RECORDS)
+        found = await ask(node, "GET", "/v1/audit?since=2023-11-12T22:13:20Z&until=2023-11-13T22:13:20Z")
+        assert [each["on"] for each in found["changes"]] == ["mails", "<b>"]
+        (searched,) = found["searched"]
+        assert (searched["changes_since"][:10], searched["refusals_since"][:10]) == ("2023-11-11", "2023-11-13")
+        assert await command(node, capsys, "--since", "2023-11-12", "--until", "2023-11-13") == ["mails", "<b>"]
+        assert await command(node, capsys, "--since", "2023-11-14T23:13:20+01:00") == ["orders"]
+        assert await command(node, capsys, "--since", "2h") == []
+        url = ["--url", f"http://127.0.0.1:{node.port}"]
+        assert await asyncio.to_thread(run, ["audit", "--since", "2023-11-14 08:00", *url]) == 2
+        assert await asyncio.to_thread(run, ["audit", "--action", "none", *url]) == 0
+        assert "n1: changes since 2023-11-11 22:13:20" in capsys.readouterr().err
+        page = await Visitor(node).get("/changes?since=2023-11-12T22:13&until=2023-11-13T22:13:20")
+        assert resources(page.source) == ["mails", "<b>"]
+        assert "2023-11-13 22:13:20" in page.text
+        assert "n1: changes since 2023-11-11" in page.text
 
 
-def test_audit_pages_have_each_record_once_while_records_arrive() -> None:
-    """Records share their second, some are identical, and the gateways of a node append them out of order."""
-    logs = [
-        replace(PURGE, node=node, at_ms=START_MS - 1000 * second, on=on)
-        for node in ("n2", "n1")
-        for second, on in ((0, "a"), (1, "b"), (0, "a"), (0, "c"), (0, "a"), (2, "d"))
-    ]
-    expected = find_page(logs, AuditFilter(), None, 100).records
-    for limit in range(1, len(logs)):
-        records = list(logs)
-        page = find_page(records, AuditFilter(), None, limit)
-        found = page.records
-        while page.next is not None:
-            records.insert(0, replace(PURGE, on="a"))
-            page = find_page(records, AuditFilter(), Cursor.parse(str(page.next)), limit)
-            found += page.records
-        assert found == expected
-
-
-def test_audit_page_continues_with_other_nodes_if_its_first_record_is_gone() -> None:
-    others = [replace(PURGE, node="n2"), replace(PURGE, node="n2", at_ms=1)]
-    newest = replace(PURGE, on="newest")
-    start = find_page([newest, PURGE, *others], AuditFilter(), None, 1).next
-    assert find_page([newest, *others], AuditFilter(), start, 9).records == others
+@pytest.mark.parametrize(
+    "query",
+    [
+        *("start=x", "outcome=x", "since=x", "until=2023-11-12T22:13:20Z&since=2023-11-13T22:13:20Z"),
+        *(f"{name}={'a' * 257}" for name in ("contains", "key", "action", "resource")),
+    ],
+    ids=lambda query: query[:12],
+)
+async def test_audit_refuses_an_invalid_parameter(query: str) -> None:
+    async with gateway() as node:
+        response = await ask(node, "GET", f"/v1/audit?{query}")
+        assert (response.status, response["field"]) == (400, query.partition("=")[0])
+        assert (await ask(node, "GET", f"/v1/audit?contains={'a' * 256}")).status == 200
 
 
 async def test_audit_command_and_console_page_through_several_nodes(capsys: pytest.CaptureFixture[str]) -> None:
-    records = [replace(PURGE, node=f"n{at % 2}", at_ms=START_MS - at, on=f"q{at}") for at in range(KEPT + 100)]
+    records = [replace(PURGE, node=f"n{at % 2}", at_ms=START_MS - at, on=f"q{at}") for at in range(1100)]
     async with gateway() as node:
         with_records(node, records)
         assert await command(node, capsys, "--max", "1050") == [each.on for each in records[:1050]]

@@ -204,3 +204,18 @@ async def test_recovery_from_single_survivor_keeps_lost_nodes_out(
         assert await trimaran(cluster, leader, "cluster", "add", "n4", node.raft) == 0
         await wait_for_voters(cluster, "n4", leader, "n4")
         assert (await cluster.counts("n4", "q"))["ready"] == 100
+
+
+async def test_audit_log_survives_the_removal_of_nodes(tmp_path: Path) -> None:
+    async with Cluster(tmp_path) as cluster:
+        for gone, through in (("n3", "n1"), ("n2", "n2")):
+            await cluster.ok(gone, "PUT", f"/v1/queues/at-{gone}", {})
+            await cluster.ok(through, "DELETE", f"/v1/cluster/members/{gone}")
+            cluster.nodes[gone].kill()
+            await wait_for_voters(cluster, "n1", *(name for name in ("n1", "n2") if name < gone))
+        found = await cluster.ok("n1", "GET", "/v1/audit")
+        assert [(each["on"], each["node"]) for each in found["changes"]] == [
+            *(("n2", "n2"), ("at-n2", "n2")),
+            *(("n3", "n1"), ("at-n3", "n3")),
+        ]
+        assert {each["node"]: each["removed"] for each in found["searched"]} == {"n1": False, "n2": True, "n3": True}

@@ -27,6 +27,7 @@ from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.host import ReplicaHost, ReplicaSettings
 from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica_process.audit_requests import answer_audit_request
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.dates import read_calendar
 from trimaran.storage.keys import read_u32
@@ -53,7 +54,7 @@ class _Shard(ShardClient):
         self._clock_offset_s = 0.0
         # Read the date only once. If a test fakes the date later, the replica's calendar must not follow.
         epoch_s = time.time() - self._now_s()
-        self._audit = AuditLog(None)
+        self._audit = AuditLog(NAME, None)
         self._key_usage = KeyUsage(None)
         self._store = MemoryStore()
         host = ReplicaHost(
@@ -177,9 +178,8 @@ class _Shard(ShardClient):
             case wire.KeyUsageRequest():
                 self._key_usage.add(question.used_ms)
                 return wire.KeyUsageResponse(question.number, self._key_usage.last_ms)
-            case wire.AuditRequest():
-                self._audit.append(msgspec.structs.replace(record, node=NAME) for record in question.records)
-                return wire.AuditResponse(question.number, self._audit.latest(question.limit))
+            case wire.AuditRequest() | wire.AuditFilesRequest() | wire.AuditReadRequest():
+                return answer_audit_request(self._audit, question)
             case wire.ScrubRequest():
                 return self._replica.requests.begin_scrub(question.number)
             case wire.MemberChangeRequest(verb="remove"):

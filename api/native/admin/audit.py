@@ -8,17 +8,22 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.audit import AUDIT, TIMEOUT_MS
+from trimaran.api.access.audit import AUDIT
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.fields import Count, Time, describe
+from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import choice, integer, respond
-from trimaran.api.http.times import timestamp
-from trimaran.api.native.admin.audit_search import AuditFilter, AuditOutcome, Cursor, find_page, outcome_of
+from trimaran.api.http.times import read_time, timestamp
+from trimaran.api.native.admin.audit_search import FIRST_PAGE, TEXT_CHARACTERS_MAX, AuditFilter, Cursor, find_page
 from trimaran.api.openapi.examples import AT, EXAMPLE_KEY_ID, Example
 from trimaran.api.openapi.route import Route, Section, in_query
-from trimaran.cluster.audit import KEPT, ChangeRecord
+from trimaran.cluster.audit import AuditOutcome, ChangeRecord
+from trimaran.cluster.client.audit_files import LATEST_MAX, AuditFiles
+from trimaran.storage.limits import TIME_END_MS
 from trimaran.storage.rights import Right
+
+PAGE_MAX = 1000
 
 
 class DetailOut(msgspec.Struct):
@@ -47,11 +52,22 @@ class AuditedChangeOut(msgspec.Struct):
     outcome: Annotated[AuditOutcome, describe("Unknown if the client disconnected, or the status is 500 or above.")]
 
 
+class AuditCoverageOut(msgspec.Struct):
+    """The period for which the records of one node were searched."""
+
+    node: str
+    changes_since: Annotated[Time | None, describe("The time of its oldest change; null if it has none.")]
+    refusals_since: Annotated[Time | None, describe("The time of its oldest refusal; null if it has none.")]
+    removed: Annotated[bool, describe("Whether the node was removed. The members keep its records.")]
+    partial: Annotated[bool, describe("Whether it runs release 0.6, which returns only its last 1,000 records.")]
+
+
 class AuditOut(msgspec.Struct):
     """The latest changes, newest first."""
 
     changes: list[AuditedChangeOut]
     silent: Annotated[list[str], describe("Nodes that did not respond. Their entries are missing.")]
+    searched: Annotated[list[AuditCoverageOut], describe("The nodes and periods that the search covers.")]
     next: Annotated[str, describe("The `start` of the next page; absent on the last.")] | UnsetType = UNSET
 
 
@@ -59,7 +75,7 @@ def _change(record: ChangeRecord) -> AuditedChangeOut:
     fields = (record.key, record.address, record.what, record.on, record.status, record.refusal, record.times)
     details = [DetailOut(each.name, each.old, each.new) for each in record.details]
     return AuditedChangeOut(
-        timestamp(record.at_ms), *fields, record.node, record.key_note, details, record.holder, outcome_of(record)
+        timestamp(record.at_ms), *fields, record.node, record.key_note, details, record.holder, record.outcome
     )
 
 
@@ -69,36 +85,60 @@ def _with_note(request: web.Request, record: ChangeRecord) -> ChangeRecord:
     return record if note == record.key_note else msgspec.structs.replace(record, key_note=note)
 
 
+def _coverage(files: AuditFiles, silent: list[str]) -> list[AuditCoverageOut]:
+    distinct = files.distinct()
+    since = {(each.file.node, each.file.has_refusals): timestamp(each.file.first_ms) for each in distinct}
+    cut_off = {each.holder for each in distinct if each.content and each.content.count(b"\n") >= LATEST_MAX}
+    return [
+        AuditCoverageOut(
+            node, since.get((node, False)), since.get((node, True)), node not in files.held, node in cut_off
+        )
+        for node in sorted({*files.held, *(each.file.node for each in distinct)} - {*silent})
+    ]
+
+
+def _read_filter(request: web.Request) -> AuditFilter:
+    query = request.query
+    texts = {name: query.get(name, "") for name in _TEXT_FILTERS}
+    for name, text in texts.items():
+        if len(text) > TEXT_CHARACTERS_MAX:
+            remedy = f"Search for at most {TEXT_CHARACTERS_MAX} characters."
+            raise invalid(name, "this text is too long", remedy, TEXT_CHARACTERS_MAX)
+    since_ms = read_time(query["since"], "since") if "since" in query else 0
+    until_ms = read_time(query["until"], "until") if "until" in query else TIME_END_MS
+    if until_ms < since_ms:
+        raise invalid("until", "this time is before since", "Swap the two times.")
+    return AuditFilter(texts, choice(request, "outcome", *_OUTCOMES), since_ms, until_ms, request.app[KEYS].note_of)
+
+
 async def list_changes(request: web.Request) -> web.Response:
-    """List the latest changes from all nodes. Text filters match substrings, and ignore case."""
-    limit = integer(request, "limit", 100, 1, KEPT)
-    outcome = choice(request, "outcome", *_OUTCOMES)
-    wanted = AuditFilter(
-        contains=request.query.get("contains", ""),
-        key=request.query.get("key", ""),
-        action=request.query.get("action", ""),
-        resource=request.query.get("resource", ""),
-        outcome="" if outcome == "any" else outcome,
-    )
-    start = Cursor.parse(text) if (text := request.query.get("start")) else None
+    """Search all records that the nodes have kept. Text filters match substrings, and ignore case."""
+    limit = integer(request, "limit", 100, 1, PAGE_MAX)
+    wanted = _read_filter(request)
+    start = Cursor.parse(text) if (text := request.query.get("start")) else FIRST_PAGE
     await request.app[AUDIT].flush()
-    records, silent = await request.app[CLIENT].shard_0.audit_records(KEPT, timeout_ms=TIMEOUT_MS)
-    page = find_page([_with_note(request, record) for record in records], wanted, start, limit)
-    changes = [_change(record) for record in page.records]
-    return respond(request, AuditOut(changes, silent, UNSET if page.next is None else str(page.next)))
+    files = await AuditFiles.fetch(request.app[CLIENT].shard_0)
+    page = await find_page(files, wanted, start, limit)
+    changes = [_change(_with_note(request, record)) for record in page.records]
+    following = UNSET if page.next is None else str(page.next)
+    return respond(request, AuditOut(changes, page.silent, _coverage(files, page.silent), following))
 
 
 _OUTCOMES = ("any", *get_args(AuditOutcome))
 _TEXT_FILTERS = {
-    "contains": "Text in any field, including the details.",
+    "contains": "Words that must all occur, each in any field, including the details.",
     "key": "Text in the access key's id, note or holder.",
     "action": "Text in `what`. Spaces are ignored, so `purge queue` also finds `SQS PurgeQueue`.",
     "resource": "Text in `on`.",
 }
+_TEXT = {"type": "string", "maxLength": TEXT_CHARACTERS_MAX}
+_TIME = {"type": "string", "format": "date-time"}
 _PARAMETERS = [
-    in_query("limit", {"type": "integer", "minimum": 1, "maximum": KEPT, "default": 100}),
+    in_query("limit", {"type": "integer", "minimum": 1, "maximum": PAGE_MAX, "default": 100}),
     in_query("start", {"type": "string"}, "The previous page's `next`."),
-    *(in_query(name, {"type": "string"}, description) for name, description in _TEXT_FILTERS.items()),
+    *(in_query(name, _TEXT, description) for name, description in _TEXT_FILTERS.items()),
+    in_query("since", _TIME, "Only records of this second or later."),
+    in_query("until", _TIME, "Only records of this second or earlier."),
     in_query("outcome", {"type": "string", "enum": [*_OUTCOMES], "default": "any"}),
 ]
 
@@ -118,8 +158,9 @@ _CHANGE = {
     "holder": "",
     "outcome": "done",
 }
+_SEARCHED = {"node": "n1", "changes_since": AT, "refusals_since": None, "removed": False, "partial": False}
 
 ROUTES = Section.ACCESS.routes(
     Route("GET", "/v1/audit", list_changes, Right.INSPECT, None, {200: AuditOut}, _PARAMETERS),
-    Example("/v1/audit?limit=1", response={"changes": [_CHANGE], "silent": []}, is_run=False),
+    Example("/v1/audit?limit=1", response={"changes": [_CHANGE], "silent": [], "searched": [_SEARCHED]}, is_run=False),
 )

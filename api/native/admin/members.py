@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.audit import add_details, note_no_change
+from trimaran.api.access.audit import AUDIT, add_details
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid
@@ -83,9 +83,8 @@ async def _change(
     except ChangeRefusedError as refused:
         status, title, remedy = MEMBERSHIP_REFUSALS[refused.code]
         raise Problem(status, refused.code.replace("_", "-"), title, f"{refused.detail}.", remedy=remedy) from None
-    if old == address:
-        note_no_change(request)
-    elif old or address:
+    # The request is recorded even if `old` is the requested address, because `old` may be outdated.
+    if (old or "") != address:
         add_details(request, Detail("address", old, address or None))
     return respond(request, MemberOut(name, address or UNSET))
 
@@ -101,7 +100,7 @@ async def move_member(request: web.Request) -> web.Response:
 
 
 async def remove_member(request: web.Request) -> web.Response:
-    """Remove a member permanently. Its name cannot be used again."""
+    """Remove a member permanently. Its name cannot be used again. If it is running, the others keep its audit log."""
     name = _name(request)
     client = request.config_dict[CLIENT]
     if client.shard_map.version:
@@ -110,7 +109,14 @@ async def remove_member(request: web.Request) -> web.Response:
             status, title, remedy = MEMBERSHIP_REFUSALS["node_has_replicas"]
             detail = f"{name} has replicas of these shards: {', '.join(map(str, shards))}."
             raise Problem(status, "node-has-replicas", title, detail, remedy=remedy)
-    return await _change(request, "remove", name)
+    is_member = any(node.name == name for node in client.status().nodes)
+    audit = request.config_dict[AUDIT]
+    heirs = await audit.keep_log_of(name)
+    response = await _change(request, "remove", name)
+    if is_member:
+        add_details(request, Detail("audit_log", new=f"copied to {', '.join(heirs)}" if heirs else "not copied"))
+    await audit.record_removal(request, name)
+    return response
 
 
 _MEMBER = "/v1/cluster/members/{member}"

@@ -7,13 +7,14 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.audit import keep_record, note_no_change
+from trimaran.api.access.audit import add_details, keep_record, note_no_change
 from trimaran.api.gateway.submit import router_of, submit
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
 from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import Route, Section
+from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.shards.gathering import all_of
 from trimaran.cluster.diagnosis.status import Status
 from trimaran.cluster.raft.names import node_of, shard_of
@@ -74,6 +75,7 @@ async def raise_level(request: web.Request) -> web.Response:
     level = client.status().level
     if wanted > level:
         outcome = (await submit(request, RaiseLevel(wanted), keyed=False, as_problem=as_problem)).outcome
+        add_details(request, Detail("level", str(level), str(outcome.level)))
         level = outcome.level
     else:
         note_no_change(request)

@@ -1,0 +1,129 @@
+"""A gateway's view of the audit files of all nodes (`cluster.audit`). It reads them, and copies a leaving node's."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+import structlog
+
+from trimaran.cluster.audit import PIECE_BYTES, AuditFile, describe_file, encode_lines
+from trimaran.cluster.client.control import ControlClient
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.network.wire import (
+    AuditCopyRequest,
+    AuditFilesRequest,
+    AuditFilesResponse,
+    AuditReadRequest,
+    AuditRequest,
+    AuditResponse,
+    ControlRequest,
+)
+from trimaran.storage.levels import AUDIT_FILES_LEVEL
+
+TIMEOUT_MS = 2000
+LATEST_MAX = 1000
+"""The number of records that a node of the last release can return."""
+
+_log = structlog.get_logger()
+
+
+class HeldFile(NamedTuple):
+    """An audit file, and the member that has it."""
+
+    holder: str
+    file: AuditFile
+    content: bytes | None = None
+    """Set if the holder runs the last release. The file then consists of the holder's latest records."""
+
+
+class AuditFiles(NamedTuple):
+    """The audit files that the members have listed."""
+
+    client: ControlClient
+    held: dict[str, list[HeldFile]]
+    """The files of each member that has responded."""
+    silent: list[str]
+    """The members that have not responded."""
+    outdated: list[str]
+    """The members that run the last release."""
+
+    @classmethod
+    async def fetch(cls, client: ControlClient) -> AuditFiles:
+        """Ask all members for their lists."""
+        levels = client.member_levels()
+        outdated = [name for name, level in levels.items() if level is not None and level < AUDIT_FILES_LEVEL]
+        connected = [name for name, level in levels.items() if level is not None]
+        lists = await asyncio.gather(*(_list_files(client, name, is_outdated=name in outdated) for name in connected))
+        held = {name: files for name, files in zip(connected, lists, strict=True) if files is not None}
+        return cls(client, held, [name for name in levels if name not in held], outdated)
+
+    def distinct(self) -> list[HeldFile]:
+        """Return the members' own files, and the best copy of each file of a removed node. Newer files come first."""
+        candidates = [
+            each
+            for files in self.held.values()
+            for each in files
+            if each.file.node == each.holder or each.file.node not in (*self.held, *self.silent)
+        ]
+        candidates.sort(key=lambda each: (each.file.first_ms, each.file.size))
+        by_name = {(each.file.node, each.file.has_refusals, each.file.is_old): each for each in candidates}
+        # A file that was copied before and after its rotation can have two names.
+        by_id = {each.file.id: each for each in sorted(by_name.values(), key=lambda each: each.file.size)}
+        return sorted(by_id.values(), key=lambda each: (each.file.node, each.file.is_old))
+
+    async def read(self, held: HeldFile, offset: int, size: int) -> bytes:
+        """Read at most `PIECE_BYTES` of a file. Return nothing if the file is gone. Raises `ClusterError`."""
+        await asyncio.sleep(0)
+        if held.content is not None:
+            return held.content[offset : offset + size]
+        request = partial(AuditReadRequest, file=held.file, offset=offset, size=size)
+        return (await _ask(self.client, held.holder, request)).data
+
+    def heirs_of(self, node: str) -> list[str]:
+        """Return the members that can keep copies of the files of `node`; none if `node` has not responded."""
+        return [name for name in self.held if name != node and name not in self.outdated] if node in self.held else []
+
+    async def copy_from(self, node: str) -> list[str]:
+        """Copy the files of `node`, and its copies of removed nodes' files, to its heirs. Return who has them all."""
+        heirs = self.heirs_of(node)
+        have_all = await asyncio.gather(*(self._copy(node, heir) for heir in heirs))
+        return [heir for heir, has_all in zip(heirs, have_all, strict=True) if has_all]
+
+    async def _copy(self, node: str, heir: str) -> bool:
+        sizes = {(each.file.id, each.file.is_old): each.file.size for each in self.held[heir]}
+        removed = [each for each in self.distinct() if each.file.node not in self.held]
+        try:
+            for held in (*(each for each in self.held[node] if each.file.node == node), *removed):
+                file = held.file
+                for offset in range(sizes.get((file.id, file.is_old), 0), file.size, PIECE_BYTES):
+                    if data := await self.read(held, offset, PIECE_BYTES):
+                        await _ask(self.client, heir, partial(AuditCopyRequest, file=file, offset=offset, data=data))
+        except ClusterError as error:
+            _log.warning("cannot copy the audit log", of=node, to=heir, cause=str(error))
+            return False
+        return True
+
+
+async def _list_files(client: ControlClient, name: str, *, is_outdated: bool) -> list[HeldFile] | None:
+    try:
+        if not is_outdated:
+            return [HeldFile(name, file) for file in (await _ask(client, name, AuditFilesRequest)).files]
+        request = partial(AuditRequest, records=[], limit=LATEST_MAX)
+        response = await client.ask_member(name, request, timeout_ms=TIMEOUT_MS)
+    except ClusterError:
+        return None
+    assert isinstance(response, AuditResponse)
+    content = encode_lines(reversed(response.records))
+    file = describe_file(name, content, len(content), has_refusals=False, is_old=False)
+    return [HeldFile(name, file, content)] if content else []
+
+
+async def _ask(client: ControlClient, name: str, request: Callable[[int], ControlRequest]) -> AuditFilesResponse:
+    response = await client.ask_member(name, request, timeout_ms=TIMEOUT_MS)
+    assert isinstance(response, AuditFilesResponse)
+    if response.error:
+        raise ClusterError("not_done", f"{name}: {response.error}")
+    return response
