@@ -230,6 +230,7 @@ def purge_queue(work: UnitOfWork, operation: PurgeQueue) -> Outcome:
     emptied.history_from_id = queue.next_id
     emptied.purged_id = queue.next_id
     emptied.purged_ms = work.now_ms
+    limiters.carry_over(work, queue, emptied)
     work.add_queue(emptied)
     queue_emptied(work, queue.number, emptied.number)
     return Purged(count)

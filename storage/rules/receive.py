@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import islice
+
 import msgspec
 
 from trimaran.storage import keys, records
@@ -30,13 +32,13 @@ class _Progress(msgspec.Struct):
     messages_left: int
     bytes_left: int
     filter_index: FilterIndex | None
-    is_sweeping: bool
-    """Whether some chunks may be outdated (`storage.rules.backlog`)."""
+    sweep_end_id: int
+    """The chunks below this id may be outdated (`storage.rules.backlog`); 0 without a sweep."""
     deliveries: list[Delivery] = []
 
     def is_outdated(self, chunk: OpenChunk) -> bool:
         """Whether the queue's settings must be applied to the chunk before its messages are leased."""
-        return self.is_sweeping and backlog.is_outdated(chunk)
+        return bool(self.sweep_end_id) and backlog.is_outdated(chunk)
 
 
 def receive(work: UnitOfWork, operation: Receive) -> Outcome:
@@ -93,7 +95,7 @@ def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Ref
     limiter = None if settings.rate is None else limiters.open_limiter(work, queue)
     wanted = min(operation.messages_max if has_backlogs or not operation.others else 1, _allowance(queue, limiter))
     bytes_max = min(operation.bytes_max or RECEIVE_BYTES_MAX, RECEIVE_BYTES_MAX, work.receive_bytes_left)
-    progress = _Progress(operation, until_ms, wanted, bytes_max, filter_index, sweep is not None)
+    progress = _Progress(operation, until_ms, wanted, bytes_max, filter_index, 0 if sweep is None else sweep.end_id)
     _take_all(work, queue, progress)
     taken = wanted - progress.messages_left
     if operation.consumer and taken:
@@ -125,6 +127,8 @@ def _take_all(work: UnitOfWork, queue: Queue, progress: _Progress) -> None:
         chunk = work.chunk(queue, chunk_id)
         if progress.is_outdated(chunk):
             if sweep_steps_left <= 0:
+                if settings.fair and filter_index is None:
+                    _take_regrouped(work, queue, progress)
                 break
             steps = backlog.update(chunk, sweep_steps_left)
             sweep_steps_left -= steps
@@ -165,6 +169,20 @@ def _next_fair_mark(work: UnitOfWork, queue: Queue, first: tuple[bytes, bytes], 
     return first if other is None or queue.ungrouped_round <= keys.read_ready(other[0])[0] else other
 
 
+def _take_regrouped(work: UnitOfWork, queue: Queue, progress: _Progress) -> None:
+    """Serve the next groups of a fair queue whose turn belongs to chunks that have yet to join their groups.
+
+    A group that begins with a message from after the change waits, because the sweep may still find older ones.
+    """
+    marks = work.state.scan(keys.ready_prefix(queue.number), keys.u64(records.RANK_DEFAULT + 1))
+    for chunk_id in [keys.read_ready(key)[1] for key, _ in islice(marks, backlog.SWEEP_STEPS)]:
+        if progress.messages_left <= 0 or progress.bytes_left <= 0 or work.takes_left <= 0:
+            break
+        chunk = work.chunk(queue, chunk_id)
+        if chunk_id < progress.sweep_end_id and chunk.is_grouped and not progress.is_outdated(chunk):
+            _take_group(work, chunk, progress)
+
+
 def _take_ungrouped(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> None:
     """Serve the turn of the ungrouped messages in a fair queue, chunk by chunk."""
     queue = chunk.queue
@@ -199,8 +217,8 @@ def _take_group(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> None
         if settings.fifo and chunk.tally.live > taken:
             break  # the rest of this chunk must be delivered first, whether it is ready, delayed or leased
         next_id = group.first_chunk(chunk.id)
-        if not next_id:
-            break
+        if not next_id or (chunk.id < progress.sweep_end_id <= next_id and not settings.fifo):
+            break  # a sweep may still add older chunks to the group
         chunk = work.chunk(queue, next_id)
         if (settings.fifo and not groups.is_next_ready(chunk)) or progress.is_outdated(chunk):
             break

@@ -140,6 +140,14 @@ def open_limiter(work: Work, queue: Queue, group: tuple[str, Group] | None = Non
     return limiter
 
 
+def carry_over(work: Work, queue: Queue, emptied: Queue) -> None:
+    """Let the deliveries of a queue count in the queue that replaces it at a purge. Those of its groups do not."""
+    if work.level >= RATE_WINDOWS_LEVEL:
+        emptied.served_us = queue.served_us
+        if window := work.state.get(keys.rate_window_key(queue.number, "")):
+            work.state.put(keys.rate_window_key(emptied.number, ""), window)
+
+
 def forget(state: State, queue: Queue, group: tuple[str, Group] | None = None) -> None:
     """Forget the deliveries of a queue, or of one of its groups."""
     name, owner = group or ("", queue)

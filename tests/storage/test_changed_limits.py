@@ -11,7 +11,7 @@ from trimaran.storage.block import encode_block
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import ChangeMessage, ExplainMessage, GetHistory
-from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.operations.queues import PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Nack
@@ -83,6 +83,17 @@ def test_rate_tells_when_it_allows_the_next_delivery(setting):
     assert (receivable(queue.store, "q", queue.now_ms).messages, queue.take()) == (0, [])
     queue.after(1)
     assert (receivable(queue.store, "q", queue.now_ms).messages, queue.take()) == (1, [3])
+
+
+@both_kinds
+def test_rate_outlasts_a_purge(has_burst):
+    queue = Queue(5, rate=Rate(5, HOUR_MS, 5 if has_burst else 0))
+    queue.take(3)
+    queue.do(PurgeQueue("q"))
+    queue.add("g" * 5)
+    assert len(queue.take()) == 2
+    queue.after(0)
+    check_records(queue.store)
 
 
 def test_group_rate_outlasts_an_empty_group_and_leaves_nothing_behind():
@@ -190,6 +201,22 @@ def test_deliveries_resume_as_soon_as_the_old_leases_are_counted():
     assert (receivable(queue.store, "q", queue.now_ms).messages, queue.take()) == (0, [])
     queue.do(RunTimers(20))
     assert queue.take() == [21]
+
+
+def test_fair_queue_delivers_in_order_while_its_backlog_is_regrouped():
+    queue, groups = Queue(), "ab" * 200 + "c"
+    queue.add(groups)
+    queue.put(fair=True)
+    queue.add("cd")
+    batches = [queue.take(20) for _ in range(5)]
+    assert all(batches)
+    queue.after(0)
+    taken = [each for batch in (*batches, queue.take()) for each in batch]
+    assert sorted(taken) == list(range(1, 404))
+    for name in "abc":
+        ids = [each for each in taken if (groups + "cd")[each - 1] == name]
+        assert ids == sorted(ids)
+    check_records(queue.store)
 
 
 def test_fair_applies_to_the_backlog_and_its_removal_restores_priorities():

@@ -239,6 +239,8 @@ class Naive:
                 fresh.counts.purged += count
                 fresh.ended = dict.fromkeys(range(1, queue.next_id), ("purged", self.now_ms, ""))
                 fresh.purged_ms, fresh.owner = self.now_ms, queue.owner
+                if self.level >= 13:
+                    fresh.limit = queue.limit
                 self.queues[operation.queue] = fresh
                 self.redrives.purged(queue, fresh)
                 return Purged(count)
