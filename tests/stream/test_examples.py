@@ -60,6 +60,17 @@ print("sent");
 print([await unanswered, (await stream.failed).message, await send()]);
 print(await caught(connect(url, null, { heartbeatMs: 100 })));
 """
+IN_ORDER = """
+const stream = await connect(url), handled = [];
+for (const body of ["a1", "a2", "b1"]) await stream.call("send", "steps", { body, group: body[0] });
+await new Promise((resolve) => stream.subscribe("steps", 10, ({ body }) => {
+  if (body === "a1") throw new Error();
+  handled.push(body);
+  resolve();
+}));
+print(handled);
+stream.close();
+"""
 
 
 @asynccontextmanager
@@ -81,6 +92,13 @@ async def running(script: str, folder: Path, url: str) -> AsyncIterator[asyncio.
 
 async def printed(process: asyncio.subprocess.Process) -> Any:
     return json.loads(await process.stdout.readline())
+
+
+@pytest.mark.needs("node")
+async def test_client_keeps_a_fifo_group_in_order_after_a_failure(node: Gateway, tmp_path: Path) -> None:
+    await ask(node, "PUT", "/v1/queues/steps", {"fifo": True})
+    async with running(PRELUDE + IN_ORDER, tmp_path, f"http://localhost:{node.port}") as process:
+        assert await printed(process) == ["b1"]
 
 
 @pytest.mark.needs("node")
