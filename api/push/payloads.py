@@ -16,6 +16,7 @@ from trimaran.api.gateway.tracing import push_headers
 from trimaran.api.http.times import timestamp
 from trimaran.api.push.endpoints import Endpoint
 from trimaran.api.push.webhooks import signature_headers
+from trimaran.common.media_types import IMPLIED_TEXT
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.operations.receive import Delivery
 from trimaran.storage.properties import Properties, decode_properties
@@ -23,6 +24,7 @@ from trimaran.storage.records.push import PushTarget
 
 _JSON = "application/json"
 _MEDIA_TYPE = re.compile(r"[\w.+-]{1,127}/[\w.+-]{1,127}( *;[ -~]{0,255})?", re.ASCII)
+_JSON_OR_TEXT = re.compile(r"json|^text/", re.IGNORECASE)
 _EVENT_HEADER = re.compile(r"ce-[a-z0-9]+", re.ASCII)
 _UNESCAPED = string.punctuation.replace('"', "").replace("%", "")
 """The characters that CloudEvents does not percent-encode in a header, besides letters and digits."""
@@ -91,10 +93,11 @@ def _content_headers(properties: Properties, body: bytes) -> dict[str, str]:
     texts = {name: value for name, value in properties.attributes.items() if isinstance(value, str)}
     given = texts.get("content-type", "")
     detected = "application/octet-stream" if properties.binary else _type_of_text(body)
-    # For a JSON body, use the message's "content-type" attribute only if it names a JSON type or the message is a
-    # CloudEvent. In other cases, the attribute probably describes something else, such as a file that the body names.
-    describes_body = detected != _JSON or "json" in given.lower() or "ce-specversion" in texts
-    headers = {"content-type": given if describes_body and _MEDIA_TYPE.fullmatch(given) else detected}
+    # A type such as image/png cannot describe a JSON body. It describes something else, such as a file that the body
+    # names.
+    fits_body = detected != _JSON or _JSON_OR_TEXT.search(given) or "ce-specversion" in texts
+    is_given = fits_body and given != IMPLIED_TEXT and _MEDIA_TYPE.fullmatch(given)
+    headers = {"content-type": given if is_given else detected}
     if "ce-specversion" in texts:
         headers |= {name: quote(text, _UNESCAPED) for name, text in texts.items() if _EVENT_HEADER.fullmatch(name)}
     return headers

@@ -187,6 +187,7 @@ def test_errors_name_a_remedy(trimaran: Trimaran) -> None:
     ("tokens", "said"),
     [
         (("send", "orders"), "give either a body"),
+        (("send", "orders", "-", "--encoding", "cp1252"), "needs --file"),
         (("send", "orders", "x", "--file", "y"), "give either a body"),
         (("send", "", "x"), "name is empty"),
         (("send", "orders", "x", "-a", "colour=red", "-a", "colour=blue"), "colour is given twice"),

@@ -61,7 +61,7 @@ async def test_retry_in_another_span_has_the_same_body(client, queue, spans):
         with span() as current:
             attempts.append(parent_of(current))
             await queue.send("x", idempotency_key="one")
-            await queue.send_batch("xy", idempotency_key="two")
+            await queue.send_batch(["x", "y"], idempotency_key="two")
             await topic.publish("x", idempotency_key="one")
     assert await parents(queue) == [attempts[0]] * 4
 
@@ -87,7 +87,7 @@ async def test_span_never_makes_a_send_fail(queue, spans, attributes, is_traced)
     given = dict(attributes)
     with span() as current:
         await queue.send("x", attributes=given)
-        await queue.send_batch("x", attributes=given)
+        await queue.send_batch(["x"], attributes=given)
     assert await parents(queue) == [parent_of(current) if is_traced else None] * 2
     assert given == attributes
 
@@ -103,7 +103,7 @@ async def test_span_does_not_change_the_errors_of_invalid_attributes(queue, span
 async def test_tracestate_that_is_too_long_for_a_header_is_left_out(queue):
     state = trace.TraceState([(f"vendor{number:0250}", "x" * 256) for number in range(32)])
     with trace.use_span(current := trace.NonRecordingSpan(trace.SpanContext(1, 2, False, trace_state=state))):
-        await queue.send_batch("x")
+        await queue.send_batch(["x"])
         await queue.send("x")
     assert [message["attributes"] for message in await queue.peek()] == [{"traceparent": parent_of(current)}] * 2
 

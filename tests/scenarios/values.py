@@ -56,7 +56,7 @@ VALUES = {
     "bytes": Row("body", {"$bytes": "/wA="}, b"\xff\0", None),
     "binary attribute": Row("attribute", {"$bytes": "/wA="}, b"\xff\0"),
     "bytes of JSON": Row("body", [1], b"[1]", is_sent=False),
-    "text that looks like JSON": Row("body", "[1]", "[1]", "text/plain"),
+    "text that looks like JSON": Row("body", "[1]", "[1]", "text/plain; implied=true"),
     "other content type": Row("body", "<a/>", "<a/>", "application/xml", is_sent=False),
     "JSON without a type": Row("body", '{"a":1}', '{"a":1}', None, is_sent=False, bodies={"loose_json": {"a": 1}}),
     "JSON with a charset": parsed("[1]", "Application/JSON; charset=utf-8", [1]),

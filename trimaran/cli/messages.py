@@ -94,6 +94,8 @@ def send(
         raise UsageError("give either a body (- for standard input) or --file")
     if file is None and from_line is not None:
         raise UsageError("--from-line needs --file")
+    if file is None and encoding:
+        raise UsageError("--encoding needs --file")
     given = {
         "attributes": read_attributes(attribute) or None,
         "delay_ms": delay,

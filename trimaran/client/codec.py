@@ -12,10 +12,9 @@ import msgspec
 from trimaran.client.options import Options, encode_options
 from trimaran.client.values.attributes import BUILT_INS
 from trimaran.client.values.changes import Change, declared_type, find_change, find_loss, is_identical
-from trimaran.common.media_types import CONTENT_TYPE, JSON, is_json_type
+from trimaran.common.media_types import CONTENT_TYPE, IMPLIED_TEXT, JSON, is_json_type
 
 T = TypeVar("T")
-_TEXT = "text/plain"
 _OBJECT_OR_ARRAY = re.compile(r"\s*[{\[]")
 _read_plain = msgspec.json.Decoder().decode
 _MASK = "*" * 10
@@ -39,7 +38,7 @@ class BodyCodec(Generic[T]):
         self._body_type = body_type
         self._classes: tuple[type[Any], ...] = (object,)
         """The classes that a body must be an instance of; `object` if the body type cannot be checked at runtime."""
-        if isinstance(body_type, type) and not is_typeddict(body_type):
+        if isinstance(body_type, type) and body_type is not Any and not is_typeddict(body_type):
             self._classes = (body_type, int) if body_type is float else (body_type,)
 
     def message(self, body: T, options: Options) -> dict[str, Any]:
@@ -62,7 +61,7 @@ class BodyCodec(Generic[T]):
         if isinstance(body, bytes):
             return message | {"body": body}
         if _OBJECT_OR_ARRAY.match(body) and not isinstance(body, Unlabelled):
-            message["attributes"] = {CONTENT_TYPE: _TEXT, **message.get("attributes", {})}
+            message["attributes"] = {CONTENT_TYPE: IMPLIED_TEXT, **message.get("attributes", {})}
         return message | {"body": str.__str__(body)}
 
     def decode(self, body: str | bytes, attributes: Mapping[str, Any]) -> T:
@@ -91,7 +90,7 @@ class BodyCodec(Generic[T]):
 def to_json(value: Any, value_type: Any = None) -> str:
     """Encode a value as JSON. Raises `TypeError` if a reader that decodes it as `value_type` would get another value.
 
-    Without a type, the value may consist of JSON values, tuples, sets, and records such as dataclasses.
+    Without a type, the value may consist of JSON values, tuples, and records such as dataclasses.
     """
     try:
         text = write_json(value)

@@ -113,8 +113,7 @@ class AsyncMessage(BaseMessage[T]):
     If OpenTelemetry is configured, the block runs in a span that continues the trace of the message.
     """
 
-    result: str | None = None
-    """The note to store with the ack when the `async with` block succeeds."""
+    _result: str | None = None
     _on_return: Callable[[AsyncMessage[T]], None] | None = None
     """Called when the message goes back to its queue, by a nack or because its lease was lost."""
     traceback = ""
@@ -160,6 +159,16 @@ class AsyncMessage(BaseMessage[T]):
         self._worker: asyncio.Task[Any] | None = None
         queue.client.leases.track(self)
 
+    @property
+    def result(self) -> str | None:
+        """The note to store with the ack when the `async with` block succeeds."""
+        return self._result
+
+    @result.setter
+    def result(self, note: str | None) -> None:
+        _check_note(note)
+        self._result = note
+
     async def ack(self, note: str | None = None) -> None:
         """Acknowledge the message, which removes it from the queue.
 
@@ -169,6 +178,7 @@ class AsyncMessage(BaseMessage[T]):
         Raises:
             LeaseLost: The lease expired, or the message was cancelled.
         """
+        _check_note(note)
         try:
             is_acked = await self._submit_ack(note)
         except APIError:  # The message is still unsettled.
@@ -201,6 +211,7 @@ class AsyncMessage(BaseMessage[T]):
         Raises:
             LeaseLost: The lease expired, or the message was cancelled.
         """
+        _check_note(note)
         params = {"receipts": [self.receipt], "lease_ms": self.lease_ms, "notes": {self.receipt: note}}
         response = await self.queue.post("extend", params, deduplicate=False)
         if response.document["results"][0]["status"] != "extended":
@@ -396,6 +407,11 @@ class AsyncMessage(BaseMessage[T]):
     def _untrack(self) -> None:
         if self.is_held:
             self.queue.client.leases.untrack(self)
+
+
+def _check_note(note: object) -> None:
+    if note is not None and not isinstance(note, str):
+        raise TypeError(f"a note or result must be a string, not {type(note).__name__}: encode it, as with json.dumps")
 
 
 def describe_error(error: BaseException, describe: Callable[[object], str] = repr) -> str:

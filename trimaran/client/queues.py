@@ -95,7 +95,7 @@ class AsyncQueue(BaseQueue[T]):
             **options: `delay`, `at`, `ttl`, `priority`, `attributes`, `group`, `key`, `unique` and `dedup_id`.
 
         Returns:
-            The id. If the queue already had the message and did not store it again, the id is a `Duplicate`.
+            The id. If the queue discarded the message for its `dedup_id`, content or `unique` key, it is a `Duplicate`.
 
         Raises:
             TypeError: The body has the wrong type, or the message cannot be encoded.
@@ -115,6 +115,8 @@ class AsyncQueue(BaseQueue[T]):
         The options apply to every message. So `dedup_id` and `unique` raise `ValueError` for several messages.
         Arguments, results and errors are otherwise those of `send`.
         """
+        if isinstance(bodies, str | bytes | Mapping):
+            raise TypeError(f"send_batch takes a list of bodies, not {type(bodies).__name__}: for one body, call send")
         messages = [self.codec.message(body, options) for body in bodies]
         if len(messages) > 1 and (options.get("dedup_id") or options.get("unique")):
             raise ValueError(

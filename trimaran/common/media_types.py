@@ -7,6 +7,8 @@ import re
 CONTENT_TYPE = "content-type"
 """The message attribute that holds the body's media type."""
 JSON = "application/json"
+IMPLIED_TEXT = "text/plain; implied=true"
+"""The label that a client adds to a string that looks like JSON. A push ignores it, because no sender has chosen it."""
 _JSON_TYPE = re.compile(r"\s*application/([^\s;]+\+)?json\s*(;|$)", re.IGNORECASE)
 
 

@@ -5,6 +5,8 @@ import { fromJson, toJson } from "./json.js";
 import type { DeliveredOut, MessageIn } from "./wire.js";
 
 const CONTENT_TYPE = "content-type";
+/** The label of a string that looks like JSON. A push ignores it, because the sender has not chosen it. */
+const IMPLIED_TEXT = "text/plain; implied=true";
 const JSON_TYPE = /^\s*application\/([^\s;]+\+)?json\s*(;|$)/i;
 const UTF_8 = new TextDecoder("utf-8", { fatal: true });
 const OBJECT_OR_ARRAY = /^\s*[{[]/;
@@ -46,7 +48,7 @@ export function encodeMessage(body: unknown, options: MessageOptions): MessageIn
     attributes: { ...message.attributes, [CONTENT_TYPE]: given ?? type },
   });
   if (types.isUint8Array(body)) return { ...message, body_base64: Buffer.from(body).toString("base64") };
-  if (typeof body === "string") return { ...(OBJECT_OR_ARRAY.test(body) ? labelled("text/plain") : message), body };
+  if (typeof body === "string") return { ...(OBJECT_OR_ARRAY.test(body) ? labelled(IMPLIED_TEXT) : message), body };
   if (given !== undefined && !JSON_TYPE.test(String(given))) {
     throw new TypeError(
       `The body would arrive as text, because the attribute ${CONTENT_TYPE} is ${given}. Remove or rename that attribute.`,

@@ -59,7 +59,7 @@ def refusals(client: Client) -> None:
     kinds = []
     for queue in (client.queue("nowhere"), client.queue("small").create(messages_max=1)):
         try:
-            queue.send_batch("ab")
+            queue.send_batch(["a", "b"])
         except (NotFound, Full) as refused:
             kinds.append(refused.remedy and refused.error_type)
     assert kinds == ["queue-not-found", "queue-full"]

@@ -92,6 +92,8 @@ BERLIN = datetime(2030, 1, 1, tzinfo=ZoneInfo("Europe/Berlin"))
         (None, [Name("x")], '["x"]'),
         (None, None, "null"),
         (None, {"id": 2**80, "limit": 1e300}, '{"id":1208925819614629174706176,"limit":1e300}'),
+        (set[int], {1}, "[1]"),
+        (Any, [1], "[1]"),
         (dict[int, bytes], {1: b"ab"}, '{"1":"YWI="}'),
         (datetime, datetime(2030, 1, 1, tzinfo=timezone(timedelta(hours=1))), '"2030-01-01T00:00:00+01:00"'),
         (Reading, Reading(1, extra=[Name("x")]), '{"value":1,"at":null,"extra":["x"]}'),
@@ -123,7 +125,9 @@ def test_body_of_the_wrong_type_is_not_sent(cluster: Cluster, body_type: Any, bo
         (Reading, Reading(math.nan), r"float at \.value"),
         (None, {1: "a"}, r"int at +\(a key\)"),
         (None, [b"ab"], "bytes at"),
-        (None, ({Decimal(1)},), "Decimal at"),
+        (None, ([Decimal(1)],), "Decimal at"),
+        (None, {"a": {1}}, r"set at \['a'\] would arrive as list"),
+        (Reading, Reading(extra=frozenset()), r"frozenset at \.extra"),
         (None, {"id": UUID(int=7)}, "UUID at"),
         (None, [Enum("Colour", "RED").RED], "Colour at"),
         (dict, {"day": date(2030, 1, 1)}, "date at"),
@@ -144,8 +148,8 @@ def test_body_that_would_arrive_changed_is_not_sent(cluster: Cluster, body_type:
 
 
 @pytest.mark.parametrize("body_type", [None, dict[str, Any]])
-def test_body_may_hold_tuples_sets_and_records(cluster: Cluster, body_type: Any) -> None:
-    body = {"a": (1, {2}), "b": Reading(at=datetime(2030, 1, 1, tzinfo=ZoneInfo("UTC")))}
+def test_body_may_hold_tuples_and_records(cluster: Cluster, body_type: Any) -> None:
+    body = {"a": (1, [2]), "b": Reading(at=datetime(2030, 1, 1, tzinfo=ZoneInfo("UTC")))}
     cluster.blocking_client().queue("q", body_type).send(body)
     text = '{"a":[1,[2]],"b":{"value":null,"at":"2030-01-01T00:00:00Z","extra":null}}'
     assert cluster.values("send", "messages") == [[{"body": text, "attributes": JSON}]]
@@ -157,7 +161,7 @@ def test_text_is_labelled_only_if_it_looks_like_json(cluster: Cluster, body_type
     queue.send_batch(["7", " [7]"])
     queue.send("{}", attributes=JSON)
     assert cluster.values("send", "messages") == [
-        [{"body": "7"}, {"body": " [7]", "attributes": {"content-type": "text/plain"}}],
+        [{"body": "7"}, {"body": " [7]", "attributes": {"content-type": "text/plain; implied=true"}}],
         [{"body": "{}", "attributes": JSON}],
     ]
 
@@ -193,4 +197,11 @@ def test_json_with_half_a_surrogate_pair_is_decoded(cluster: Cluster, body_type:
 def test_unknown_option_is_refused_before_anything_is_sent(cluster: Cluster, sender: Sender) -> None:
     with pytest.raises(TypeError, match="option 'dealy'"):
         sender()("x", dealy=1)
+    assert not cluster.calls()
+
+
+@pytest.mark.parametrize("body", ["abc", b"abc", {"a": 1}])
+def test_single_body_is_not_sent_as_a_batch_of_its_parts(cluster: Cluster, body: Any) -> None:
+    with pytest.raises(TypeError, match="list of bodies"):
+        cluster.blocking_client().queue("q").send_batch(body)
     assert not cluster.calls()

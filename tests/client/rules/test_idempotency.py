@@ -42,7 +42,7 @@ def test_idempotency_key_is_sent_with_every_write(cluster: Cluster) -> None:
     client = cluster.blocking_client()
     for method in ("GET", "POST", "PUT", "PATCH", "DELETE"):
         client.request(method, "/v1/x", idempotency_key=method)
-    assert client.queue("q").send_batch("xy", idempotency_key="batch") == [1, 2]
+    assert client.queue("q").send_batch(["x", "y"], idempotency_key="batch") == [1, 2]
     assert client.topic("t").publish("x", idempotency_key="direct") == ["q"]
     assert cluster.run(client.core.topic("t").publish("x", idempotency_key="async")) == ["q"]
     assert [call.key for call in cluster.calls()] == [

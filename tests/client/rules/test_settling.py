@@ -226,3 +226,16 @@ def test_transaction_sends_nothing_if_its_block_fails_or_loses_the_lease(
     assert cluster.gather(work()) == [error if isinstance(error, Abort) else None]
     assert ([call.kind for call in cluster.calls()], cluster.now_s) == (["receive", kind], min(work_s, 2))
     assert all(acks == [{"queue": "q", "receipts": ["r1"]}] for acks in cluster.values("transactions", "acks"))
+
+
+@pytest.mark.parametrize("note", [7, {"a": 1}, b"x"])
+def test_note_that_is_not_text_is_refused_and_the_message_can_still_be_acked(cluster: Cluster, note) -> None:
+    cluster.put()
+    (message,) = cluster.blocking_client().queue("q").receive_batch()
+    with pytest.raises(TypeError, match="must be a string"):
+        message.result = note
+    for method in (message.ack, message.note):
+        with pytest.raises(TypeError, match="must be a string"):
+            method(note)
+    message.ack("7")
+    assert cluster.receipts("ack") == ["r1"]

@@ -89,9 +89,9 @@ def test_stream_upload_may_outlast_the_deadline(cluster: Cluster, queue: AsyncQu
 
 def test_stream_responses_may_come_in_any_order_or_too_late(cluster: Cluster, queue: AsyncQueue) -> None:
     cluster.script("send", Reply(after_s=2), Reply(after_s=3), OK)
-    cluster.loop.call_later(1, cluster.start(queue.send_batch("x")).cancel)
+    cluster.loop.call_later(1, cluster.start(queue.send_batch(["x"])).cancel)
     cluster.loop.call_later(1, cluster.streams[0].push, ("future-frame", 2, {}))
-    assert cluster.gather(queue.send_batch("y"), queue.send_batch("z")) == [[2], [3]]
+    assert cluster.gather(queue.send_batch(["y"]), queue.send_batch(["z"])) == [[2], [3]]
     cluster.advance(20)
     assert (cluster.route("send"), len(cluster.streams)) == ("a@0 a@0 a@0", 1)
 

@@ -53,7 +53,7 @@ def test_temporary_key_is_shared_by_concurrent_requests(cluster: Cluster) -> Non
     cluster.script("send", EXPIRED, problem(401, "key-expired", after_s=1))
     queue = cluster.client(key=KEY).queue("q")
     cluster.loop.call_later(1, cluster.start(queue.info()).cancel)
-    cluster.gather(queue.send_batch("x"), queue.send_batch("y"))
+    cluster.gather(queue.send_batch(["x"]), queue.send_batch(["y"]))
     assert (cluster.route(EXCHANGE), keys_used(cluster)) == ("a@0 a@2", "k1 k1 k2 k2")
 
 

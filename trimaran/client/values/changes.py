@@ -99,8 +99,8 @@ def _has_only_built_ins(value: Any) -> bool:
 def find_loss(value: Any, path: str = "", *, is_in_record: bool = False) -> Change | None:
     """Return the first part whose content a reader cannot recover from JSON without a type hint, or None.
 
-    Tuples and sets keep their items. A record's class is the type hint of its fields, so a field may be a date or
-    bytes, for example.
+    Tuples keep their items and their order. A record's class is the type hint of its fields, so a field may be a date,
+    a set or bytes, for example.
     """
     if type(value) in EXACT:
         return None
@@ -113,6 +113,8 @@ def find_loss(value: Any, path: str = "", *, is_in_record: bool = False) -> Chan
             if not isinstance(key, str):
                 return _change(f"{path} (a key)", key, "")
         parts = value.items()
+    elif isinstance(value, _SETS) and not is_in_record:
+        return _change(path, value, [])
     elif isinstance(value, _COLLECTIONS):
         parts = enumerate(value)
     elif isinstance(value, _TIMES) and has_zone_rules(value):
