@@ -31,7 +31,7 @@ values          `send_value` has `queue`, `value` and `attributes`. `respond` co
 loose_json      JSON objects and arrays without a content type are decoded.
 
 `publish`, `call`, `request` and `send_value` print `returned` with their result as `value`. Values that JSON lacks are
-tagged: {"$bytes": base64}, {"$set": items}, {"$map": pairs}, and {"$integer": digits} above 2**53.
+tagged: {"$bytes": base64}, {"$map": pairs}, and {"$integer": digits} above 2**53.
 """
 
 from __future__ import annotations

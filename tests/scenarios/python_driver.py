@@ -15,7 +15,7 @@ from trimaran import AsyncClient
 from trimaran.client.errors import APIError, Unavailable
 
 FEATURES = ["progress", "order", "stream", "temporary_keys", "forward", "publish", "call", "request", "values"]
-TAGS = {"$bytes": b64decode, "$integer": int, "$set": set, "$map": dict}
+TAGS = {"$bytes": b64decode, "$integer": int, "$map": dict}
 
 
 def untagged(fields: dict[str, Any]) -> Any:

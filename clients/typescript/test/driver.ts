@@ -22,10 +22,10 @@ function emit(event: string, fields: object = {}): void {
   console.log(JSON.stringify({ event, ...fields }, tagged));
 }
 
-function untagged(_: string, value: { $bytes?: string; $integer?: string; $set?: []; $map?: [] } | null): unknown {
+function untagged(_: string, value: { $bytes?: string; $integer?: string; $map?: [] } | null): unknown {
   if (value?.$bytes !== undefined) return Buffer.from(value.$bytes, "base64");
   if (value?.$integer) return BigInt(value.$integer);
-  return value?.$set ? new Set(value.$set) : value?.$map ? new Map(value.$map) : value;
+  return value?.$map ? new Map(value.$map) : value;
 }
 
 function tagged(this: Record<string, unknown>, name: string, value: unknown): unknown {
