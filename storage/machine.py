@@ -79,6 +79,7 @@ from trimaran.storage.operations.shards.operations import (
     EndSplit,
     Fence,
     PutShardMap,
+    SkipUsedIds,
 )
 from trimaran.storage.operations.timers import RunTimers, SetCalendar
 from trimaran.storage.operations.topics import TopicOperation
@@ -274,7 +275,7 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
             return backup.apply(work, operation)
         case RecordKeys() | RequireEncryption() | ResealSecret() | ResealPushTarget():
             return key_record.apply(work, operation)
-        case PutShardMap() | BeginSplit() | Fence() | EndSplit() | CleanUpSplit() | CopyQuotas():
+        case PutShardMap() | BeginSplit() | Fence() | EndSplit() | SkipUsedIds() | CleanUpSplit() | CopyQuotas():
             return splits.apply(work, operation)
         case Forget():
             return Refused(MALFORMED)  # `Forget` needs a session

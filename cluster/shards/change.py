@@ -24,6 +24,7 @@ from trimaran.storage.operations.shards.operations import (
     Fence,
     GetPlacement,
     GetUsedIds,
+    SkipUsedIds,
 )
 from trimaran.storage.records.shards import Change, Founding, Placement, ShardMap, Split
 
@@ -118,21 +119,24 @@ class ChangeRunner:
             raise ChangeError("node_unavailable", detail, "Nothing was moved. Check those nodes, and try again.")
         return Founding(change.number, index, len(shard_map.steps) + 1, stores, self._addresses(change))
 
-    async def _used_ids(self, shard: int) -> int:
-        """Return how many message ids the deleted queues of a shard have used. Below level 13, it records none."""
-        levels = [each.level for each in self._router.client_of(shard).reports().values()]
-        if levels and max(levels) < USED_IDS_LEVEL:
-            return 0
-        return (await ask(self._router, shard, GetUsedIds())).count
+    async def _hand_over_used_ids(self, source: int, target: int) -> None:
+        """Tell `target` how many message ids the deleted queues of `source` have used. That needs level 13 in both."""
+        for shard in (source, target):
+            levels = [each.level for each in self._router.client_of(shard).reports().values()]
+            if levels and max(levels) < USED_IDS_LEVEL:
+                return
+        if count := (await ask(self._router, source, GetUsedIds())).count:
+            await ask(self._router, target, SkipUsedIds(count))
 
     async def _end_split(self, shard_map: ShardMap, change: Change) -> None:
         router = self._router
         task = change.task
         shards = [task.target, task.shard] if change.phase == "decided" else [task.shard]
+        if task.kind == "assign" and change.phase == "decided":
+            await self._hand_over_used_ids(task.shard, task.target)
         # The parent comes last, so it deletes nothing before the new shard has committed an entry.
         for shard in shards:
-            used_ids = await self._used_ids(task.shard) if task.kind == "assign" and shard != task.shard else 0
-            await ask(router, shard, EndSplit(change.number, shard, shard_map.steps, used_ids))
+            await ask(router, shard, EndSplit(change.number, shard, shard_map.steps))
         await self._remove(change, change.added)
         for shard in shards:
             placement = (await ask(router, shard, CleanUpSplit())).placement

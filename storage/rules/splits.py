@@ -21,6 +21,7 @@ from trimaran.storage.operations.shards.operations import (
     PutShardMap,
     ShardOperation,
     ShardPlacement,
+    SkipUsedIds,
 )
 from trimaran.storage.placement import find_ownership, listed, read_placement, read_shard_map
 from trimaran.storage.records.shards import Placement, Split
@@ -49,6 +50,9 @@ def apply(work: UnitOfWork, operation: ShardOperation) -> Outcome:
             return _put_map(work, operation)
         case CopyQuotas():
             return copy_quotas(work, operation)
+        case SkipUsedIds():
+            used_ids.record_for_all(work.state, operation.count)
+            return Done()
         case BeginSplit():
             after = _begin(before, operation)
         case Fence():
@@ -94,7 +98,6 @@ def _fence(work: UnitOfWork, placement: Placement, change: int) -> Placement:
 def _end(work: UnitOfWork, placement: Placement, operation: EndSplit) -> Placement:
     if operation.change <= placement.ended:
         return placement
-    used_ids.record_for_all(work.state, operation.used_ids)
     if operation.shard != placement.shard:  # this is the new shard, with a copy of its parent's state
         work.state.delete(keys.SHARD_MAP_KEY)
         remove_all_keys(work)

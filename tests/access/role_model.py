@@ -45,7 +45,8 @@ ON_THE_CLUSTER = [
         "ResealSecret ResealPushTarget RaiseLevel AdoptMigration DeactivateConsumer ReportPushHealth GetPushVersion "
         "ConfirmHttpSubscription PutQuota DeleteQuota ListQuotas StepRedrive FireSchedule EndLeases PutShardMap "
         "BeginSplit Fence EndSplit CleanUpSplit CopyQuotas GetShardMap GetPlacement ListNames ListPart RunTimers "
-        "GetUsedIds SetCalendar Forget FindIdempotencyKey FindAbandonedLeases FindStuckMessages FindFailingSchedules",
+        "GetUsedIds SkipUsedIds "
+        "SetCalendar Forget FindIdempotencyKey FindAbandonedLeases FindStuckMessages FindFailingSchedules",
     ),
 ]
 

@@ -81,9 +81,9 @@ def any_token() -> None:
 
     real = settling._settle_chunk
 
-    def settle(chunk: Any, operation: Any, claim: Any, *span: int) -> Any:
+    def settle(work: Any, chunk: Any, operation: Any, claim: Any, *span: int) -> Any:
         token = next((segment.token for segment in chunk.segments if segment.token), claim.token)
-        return real(chunk, operation, msgspec.structs.replace(claim, token=token), *span)
+        return real(work, chunk, operation, msgspec.structs.replace(claim, token=token), *span)
 
     setattr(settling, "_settle_chunk", settle)  # noqa: B010
 

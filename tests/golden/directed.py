@@ -826,7 +826,7 @@ def _used_ids() -> Writer:
         log.queue("q")
         log.send("q", 3)
         log.do(queues.DeleteQueue("q"))
-    log.do(shards.EndSplit(1, 1, (Step(0, ("*",), 1),), used_ids=5))
+    log.do(shards.SkipUsedIds(5))
     for name in "qr":
         log.queue(name)
         log.send(name)

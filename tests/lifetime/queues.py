@@ -65,7 +65,7 @@ class Queue:
         began_s, protocol, count = self.now_s(), self.protocol(), count or self.rng.choice((1, 10, 30, 30))
         lease_s = UNCONFIRMED_LEASE_S if protocol == "stream" and may_subscribe else HOUR_S
         request = {"lease_ms": lease_s * 1000, "consumer": "lifetime"}
-        request |= {"one_per_group": False} if self.model.is_fifo else {}
+        request |= {"one_per_group": False} if self.model.is_fifo and not self.client.site.is_outdated else {}
         if not self.client.site.is_outdated and self.rng.random() < 0.3 and not is_exact:
             request |= {"one_per_group": True} if self.model.is_fifo else {}
             request |= {} if lease_s == UNCONFIRMED_LEASE_S else {"bytes_max": self.rng.choice((1, 100_000))}

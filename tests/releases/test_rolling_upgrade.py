@@ -64,7 +64,7 @@ async def test_rolling_upgrade_under_load_fails_no_request_and_loses_no_message(
 
         assert (await cluster.all_connected(leader))["level"] == level
         result = await cluster.command(leader, "cluster", "upgrade", "finish", "--yes")
-        assert result == (0, f"level {LEVEL_MAX}\n")
+        assert (result.code, result.output.splitlines()[-1]) == (0, f"level {LEVEL_MAX}")
         for name in cluster.nodes:
             await cluster.status(name, lambda status: status["level"] == LEVEL_MAX)
         await check_scrub(cluster, leader)

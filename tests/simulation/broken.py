@@ -229,12 +229,12 @@ def _set_only_forwards(clock: ClusterClock, now_ms: int) -> None:
 _settle_chunk = trimaran.storage.rules.settle._settle_chunk
 
 
-def _settle_anybodys(chunk: Any, operation: Any, claim: Any, *span: int) -> Any:
+def _settle_anybodys(work: Any, chunk: Any, operation: Any, claim: Any, *span: int) -> Any:
     """Let a former holder of a message settle it, regardless of the current lease."""
     for segment in isolate(list(chunk.segments), span[0] - chunk.id, span[1] - chunk.id):
         if segment.token:
             claim = msgspec.structs.replace(claim, token=segment.token)
-    return _settle_chunk(chunk, operation, claim, *span)
+    return _settle_chunk(work, chunk, operation, claim, *span)
 
 
 # --- filters of consumers ---------------------------------------------------------------------------------------------

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tests.storage.shards.harness import ENABLED, Splittable
+from tests.storage.shards.harness import Splittable
 from tests.storage.test_machine import Shard
 from trimaran.storage import keys
 from trimaran.storage.block import encode_block
@@ -12,7 +12,7 @@ from trimaran.storage.operations.backup import MarkRestored, ResumeCluster
 from trimaran.storage.operations.messages import GetMessage
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import DeleteQueue, PutQueue
-from trimaran.storage.operations.shards.operations import EndSplit, GetUsedIds
+from trimaran.storage.operations.shards.operations import GetUsedIds, SkipUsedIds
 from trimaran.storage.operations.topics import DeleteTopic, GetTopic, PutTopic
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.settings import MINUTE_MS, QueueSettings
@@ -65,7 +65,7 @@ def test_ids_continue_after_those_that_a_restore_skips():
 def test_ids_continue_in_the_shard_that_a_name_is_split_off_or_assigned_to():
     parent, target = Splittable(), Splittable()
     use(parent, "b", 3)
-    target.do(EndSplit(2, 1, ENABLED, parent.ask(GetUsedIds()).count))
+    target.do(SkipUsedIds(parent.ask(GetUsedIds()).count))
     assert [use(parent.split("b*"), "b"), use(target, "b")] == [4, 4]
 
 

@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN, USED_IDS_LEVEL
+from trimaran.storage.levels import USED_IDS_LEVEL
 from trimaran.storage.operations.command import Command, Done, Returns, level_of
 from trimaran.storage.operations.owners import ListOwners
 from trimaran.storage.operations.push.queries import ListPushTargets
@@ -61,6 +61,8 @@ class EndSplit(Command["ShardPlacement"], frozen=True, tag=143):
     """Lift the fence, and from now on serve the names that `steps` give to `shard`.
 
     For a cancelled split, these are the same steps as before.
+
+    It must not get new fields: each founder of a shard writes it into its own log, and founders may run two releases.
     """
 
     traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
@@ -68,15 +70,14 @@ class EndSplit(Command["ShardPlacement"], frozen=True, tag=143):
     change: int
     shard: int
     steps: tuple[Step, ...]
-    used_ids: int = 0
-    """For the target of an assignment, the result of `GetUsedIds` in the shard that the names leave."""
 
-    @property
-    def level_required_by_values(self) -> int:
-        return USED_IDS_LEVEL if self.used_ids else LEVEL_MIN
 
-    def without_optional_values(self) -> EndSplit:
-        return msgspec.structs.replace(self, used_ids=0) if self.used_ids else self
+class SkipUsedIds(Command[Done], frozen=True, tag=153):
+    """Make the new queues of an assignment's target continue after the ids that `GetUsedIds` found in its source."""
+
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False, level=USED_IDS_LEVEL)
+
+    count: int
 
 
 class CleanUpSplit(Command["ShardPlacement"], frozen=True, tag=144):
@@ -190,6 +191,6 @@ class NamePage(msgspec.Struct, array_like=True, frozen=True, tag=148):
     """Where the next page starts; None after the last."""
 
 
-ShardOperation = PutShardMap | BeginSplit | Fence | EndSplit | CleanUpSplit | CopyQuotas
+ShardOperation = PutShardMap | BeginSplit | Fence | EndSplit | SkipUsedIds | CleanUpSplit | CopyQuotas
 ShardQuery = GetShardMap | GetPlacement | GetUsedIds | ListNames | ListPart
 ShardOutcome = CurrentShardMap | ShardPlacement | UsedIdCount | NamePage

@@ -40,7 +40,7 @@ from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.database.store_repair import StoreRepair
 from trimaran.storage.levels import LEVEL_SERVED
 from trimaran.storage.operations.entry import encode_entry, encode_item
-from trimaran.storage.operations.shards.operations import EndSplit, Fence, PutShardMap
+from trimaran.storage.operations.shards.operations import Fence, PutShardMap
 from trimaran.storage.records.key_record import NO_RECORD, KeyPolicy
 from trimaran.storage.records.shards import Change, DataShard, Founding, ShardMap, Task
 
@@ -148,6 +148,10 @@ def test_data_replica_learns_whether_its_node_has_joined_the_cluster(tmp_path, l
         assert data_replica.has_node_joined() == (leader is not None)
 
 
+FOUNDING_ENTRY = "00000000000000000000000000000000000000000000000000060000000000000094cc8f010190"
+"""The `EndSplit` that release 0.6.0 writes. Each replica writes its own, so other bytes would be a conflict of logs."""
+
+
 @table("entries, is_lost", at_the_fence=(1, False), before_it=(0, False), after_it=(2, False), lost_data=(1, True))
 def test_only_an_intact_copy_that_ends_at_the_fence_founds_the_shard(tmp_path, entries, is_lost):
     (folder := directory_of(tmp_path, NAME) / "store").mkdir(parents=True)
@@ -158,7 +162,7 @@ def test_only_an_intact_copy_that_ends_at_the_fence_founds_the_shard(tmp_path, e
     assert (folder.exists(), is_eligible(store), has_never_had_members(folder.parent)) == (founds, founds, not founds)
     if founds:
         assert (summarize(store, ABC)[:4], store.committed_index, is_copy(store)) == ((CHILD, 6, 4, 4), 2, False)
-        assert store.get_entry(4).payload == encode_entry(0, [encode_item(0, 0, EndSplit(1, 1, ()))])
+        assert bytes(store.get_entry(4).payload).hex() == FOUNDING_ENTRY
         assert Journal(store, 1024).hard_state() == (6, None)
     else:
         assert (store.meta("born") is not None, store.meta(ADOPTED_META)) == (True, b"id")

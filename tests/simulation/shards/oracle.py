@@ -23,7 +23,7 @@ from trimaran.storage.operations.entry import Item, Outcome
 from trimaran.storage.operations.publish import Publish, Published
 from trimaran.storage.operations.refusals import MOVED, STALE_OPERATION, TARGETS_CHANGED, Refused
 from trimaran.storage.operations.send import Send, Sent
-from trimaran.storage.operations.shards.operations import PutShardMap
+from trimaran.storage.operations.shards.operations import PutShardMap, SkipUsedIds
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.operations.transactions import Committed, Transaction
 from trimaran.storage.placement import Routes, read_placement
@@ -86,6 +86,8 @@ class Oracle:
         self._leaders: dict[tuple[int, int], str] = {}
         self._outcomes: dict[tuple[int, int], bytes] = {}
         self._never: set[bytes] = set()
+        self._skipped_ids = Counter[int]()
+        """How many ids the new queues of each shard skip, because names have been assigned to it."""
 
     def violate(self, check: str, detail: str) -> NoReturn:
         """End the run because an invariant was violated."""
@@ -132,6 +134,8 @@ class Oracle:
                         family.timer_runs.append((index, now_ms))
             elif isinstance(item.operation, PutShardMap) and not isinstance(outcome, Refused):
                 self._adopt(item.operation.shard_map)
+            elif isinstance(item.operation, SkipUsedIds) and not isinstance(outcome, Refused):
+                self._skipped_ids[shard] = max(self._skipped_ids[shard], item.operation.count)
             elif item.operation.resource_names and self._is_executed(item, outcome, applied.encoded):
                 self._execute(shard, index, now_ms, item, outcome)
         for applied in result.applied:
@@ -163,6 +167,8 @@ class Oracle:
         family = self.families.setdefault(family_of(names[0]), Family())
         family.run_timers()
         family.model.now_ms, family.last_index = now_ms, index
+        for name in (*names, *(f"topics/{name}" for name in names)):
+            family.model.used_ids[name] = max(family.model.used_ids.get(name, 0), self._skipped_ids[shard])
         inner = getattr(operation, "operation", operation)
         bodies = _bodies(inner, item.block)
         for (body, _), places in zip(bodies, places_of(inner, outcome), strict=False):
@@ -182,6 +188,8 @@ class Oracle:
             if len(set(map(self.shard_of, names))) > 1:
                 self.violate(AS_UNSHARDED, f"the linked names {names} were separated")
         change = shard_map.change
+        if change is not None and change.task.kind == "split":
+            self._skipped_ids[change.task.target] = self._skipped_ids[change.task.shard]
         for prefix, family in self.families.items():
             if self.shard_of(prefix) != before[prefix]:
                 assert change is not None
