@@ -83,6 +83,7 @@ from trimaran.storage.operations.shards.operations import (
     EndSplit,
     Fence,
     PutShardMap,
+    SkipUsedIds,
 )
 from trimaran.storage.operations.sign_outs import SignOut
 from trimaran.storage.operations.timers import RunTimers, SetCalendar
@@ -292,7 +293,7 @@ def _run(work: UnitOfWork, operation: Change, bodies: EntryBlock) -> Outcome:
             return backup.apply(work, operation)
         case RecordKeys() | RequireEncryption() | ResealSecret() | ResealPushTarget():
             return key_record.apply(work, operation)
-        case PutShardMap() | BeginSplit() | Fence() | EndSplit() | CleanUpSplit() | CopyQuotas():
+        case PutShardMap() | BeginSplit() | Fence() | EndSplit() | SkipUsedIds() | CleanUpSplit() | CopyQuotas():
             return splits.apply(work, operation)
         case CopyKeyRights():
             return authorities.apply(work, operation)

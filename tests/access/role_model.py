@@ -47,7 +47,7 @@ ON_THE_CLUSTER = [
         "BeginSplit Fence EndSplit CleanUpSplit CopyQuotas GetShardMap GetPlacement ListNames ListPart RunTimers "
         "NameSuccessor CopyKeyRights GetKeyRights FindInterruptions "
         "GetUsedIds SetCalendar Forget FindIdempotencyKey FindAbandonedLeases FindStuckMessages FindFailingSchedules "
-        "SignOut GetSignOuts",
+        "SkipUsedIds SignOut GetSignOuts",
     ),
 ]
 
