@@ -27,9 +27,10 @@ def check(tmp_path, monkeypatch):
     (tmp_path / "storage.cred").write_text("encrypted")
     (tmp_path / "queues.toml").write_text("[queues.orders]\n")
     (tmp_path / "node.toml").write_text('node = "n1"\napply = "queues.toml"\n')
+    began_ns = time.time_ns()
     claim_directory(tmp_path / "data", "n1", {"n1": ""})
     flags = {"data": "data", "storage_key": str(tmp_path / "run/storage.key"), "plain_http": True}
-    return RestartCheck(load(flags, {}, tmp_path / "node.toml"), Invocation(flags, "node.toml", True, time.time_ns()))
+    return RestartCheck(load(flags, {}, tmp_path / "node.toml"), Invocation(flags, "node.toml", True, began_ns))
 
 
 @pytest.mark.parametrize(
@@ -63,4 +64,9 @@ def test_restart_check_needs_a_new_port_to_be_free(check, tmp_path):
         (tmp_path / "node.toml").write_text(settings)
         assert "cannot listen" in check.notices()[0].what
     (tmp_path / "node.toml").write_text(settings + "\ngateways = 2")
+    assert check.notices() == []
+
+
+def test_restart_check_starts_no_process_while_no_file_changes(check, monkeypatch):
+    monkeypatch.setattr("subprocess.run", lambda *_, **__: pytest.fail("the start has already checked these files"))
     assert check.notices() == []

@@ -44,7 +44,8 @@ class RestartCheck:
         self._checked = {
             path: state
             for path, state in _states(self._watched(config)).items()
-            if state is not None and state[0] < invocation.began_ns
+            # A node's first start writes its identity file.
+            if state is not None and (state[0] < invocation.began_ns or path == config.data / identity.FILE)
         }
         """The files as the last check saw them. The start was the first check."""
         self._checked_s = time.monotonic()
