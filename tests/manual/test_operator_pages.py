@@ -185,6 +185,7 @@ async def manage_access_keys(site: Site) -> None:
 async def monitor(site: Site) -> None:
     page = Page("monitoring.md")
     assert site.run(page.take("Health checks")) == page.take("Health checks", "text").strip()
+    site.run("trimaran cluster forget-backups")  # this cluster gets its first backup later
     assert f"`{site.run(page.take('doctor')).strip()}`" in page.text
     page.take("doctor", "text")  # needs a stopped node
     site.run(page.take("Stuck work"))
