@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import ssl
 from pathlib import Path
@@ -111,6 +112,30 @@ def test_derived_key_loads_while_the_seal_key_is_lost_and_replaced(tmp_path: Pat
     Tls(running._files, "n1")
     issue_from_secret(tmp_path / "n1" / "tls", "n1", read(seal))
     assert shake_hands(running.server_context(), certified(tmp_path, "n2", seal).client_context())[:2] == ("n2", "n1")
+
+
+def test_node_with_derived_certificates_starts_again_without_writing(tmp_path: Path, monkeypatch) -> None:
+    make(seal := tmp_path / "seal.key")
+    certified(tmp_path, "n1", seal)
+    peer = certified(tmp_path, "n2", seal)
+
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(os, "fsync", refuse)
+    assert shake_hands(certified(tmp_path, "n1", seal).server_context(), peer.client_context())[:2] == ("n2", "n1")
+
+
+@pytest.mark.parametrize("name", ["ca.crt", "node.crt", "node.key"])
+@pytest.mark.parametrize("source", ["nothing", "another node", "another seal key"])
+def test_derived_file_that_does_not_fit_is_written_again(tmp_path: Path, name: str, source: str) -> None:
+    make(seal := tmp_path / "seal.key")
+    certified(tmp_path, "n1", seal)
+    peer = certified(tmp_path, "n2", seal)
+    issue_from_secret(tmp_path / "other", "n1", bytes(32))
+    folder = {"another node": tmp_path / "n2" / "tls", "another seal key": tmp_path / "other"}.get(source)
+    (tmp_path / "n1" / "tls" / name).write_bytes((folder / name).read_bytes() if folder else b"")
+    assert shake_hands(certified(tmp_path, "n1", seal).server_context(), peer.client_context())[:2] == ("n2", "n1")
 
 
 def test_derived_key_of_an_earlier_release_loads_without_the_seal_key(tmp_path: Path, monkeypatch) -> None:

@@ -21,6 +21,7 @@ from tests.cluster.network.certs import Authority
 from tests.processes.nodes import Cluster, Node
 from tests.releases.checkout import WORKING_TREE, Checkout
 from tests.waiting import POLL_S, WaitTimeout, eventually
+from trimaran.api.access.sealing import SEAL_KEY
 from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.key_file import read_keys, write_keys
 
@@ -69,7 +70,9 @@ class Fleet(Cluster):
         broken: str = "",
         release: Checkout = WORKING_TREE,
         is_encrypted: bool = False,
+        derives_certificates: bool = False,
     ) -> None:
+        self._derives_certificates = derives_certificates
         self.is_encrypted, self._first_key = is_encrypted, StorageKey()
         self.directory, self.rng, self.broken = directory, random.Random(seed), broken
         self.network, self.authority = Network(), Authority(directory / "certs")
@@ -102,6 +105,8 @@ class Fleet(Cluster):
         place = Path("/run") / self.directory.name / name
         files = self.authority.files(name)
         tls = ("--tls-ca", files.ca, "--tls-cert", files.cert, "--tls-key", files.key)
+        if self._derives_certificates:  # as with Helm and Compose; `trimaran init` uses a CA
+            tls = ("--seal-key", str(self.authority.directory / SEAL_KEY))
         flags = (*SETTINGS, *self.timeouts, *tls)
         node = Node(name, place / "data", self.directory / f"{name}.log", http, raft, "", flags)
         node.prefix = self.network.inside(name)

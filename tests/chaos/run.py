@@ -151,7 +151,10 @@ class Run:
         violations, began_s, is_drained = list[str](), time.monotonic(), False
         release = checkout(self.plan.release) if self.plan.release else WORKING_TREE
         plan, is_encrypted = self.plan, self.plan.is_encrypted and not self.plan.release
-        async with self.fleet_type(self.directory, plan.nodes, plan.seed, plan.broken, release, is_encrypted) as fleet:
+        # Half of the seeds use each shipped kind of certificate. The oldest releases cannot derive them.
+        derives = not plan.release and random.Random(f"{plan.seed} certificates").random() < 0.5
+        options = plan.broken, release, is_encrypted, derives
+        async with self.fleet_type(self.directory, plan.nodes, plan.seed, *options) as fleet:
             load = Load(fleet, fleet.serving, self.profile, self.plan.seed)
             await load.prepare()
             self.subscribers = Subscribers(fleet, fleet.serving)

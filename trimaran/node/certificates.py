@@ -47,7 +47,7 @@ NODE_DAYS = 365
 CLOCK_SKEW = timedelta(days=1)
 """Certificates are backdated by this much, because the machines' clocks may differ."""
 ALWAYS = datetime(2000, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
-"""Validity period of derived certificates, which are regenerated at every start and must work with any clock."""
+"""Validity period of derived certificates, which are never renewed and must work with any clock."""
 CA_KEY = "ca.key"
 CA_CERT = "ca.crt"
 NODE_CERT = "node.crt"
@@ -119,16 +119,37 @@ def issue_from_secret(directory: Path, node: str, secret: bytes, *older: bytes, 
 
     The CAs of `older` secrets are trusted too, and each signs the next newer one. So a peer accepts the chain if it has
     any of the secrets, and an empty node need not know which of them is current.
+
+    Files that already fit are kept, so that a node can start on a full disk.
     """
     authorities = [_derive_ca(each) for each in (secret, *older)]
+    password = derive_password(secret) if encrypt else b""
+    if _is_issued(directory, node, [ca for ca, _ in authorities], password):
+        return
     key, certificate = _sign(node, [], *authorities[0], *ALWAYS)
     chain = [certificate, *(_cross_sign(newer, *signer) for (newer, _), signer in pairwise(authorities))]
     contents = {
         CA_CERT: b"".join(_pem(ca) for ca, _ in authorities),
-        NODE_KEY: _pem(key, derive_password(secret) if encrypt else b""),
+        NODE_KEY: _pem(key, password),
         NODE_CERT: b"".join(map(_pem, chain)),
     }
     _write(directory, contents, public=False)
+
+
+def _is_issued(directory: Path, node: str, authorities: list[x509.Certificate], password: bytes) -> bool:
+    """Whether `directory` has intact files that `issue_from_secret` has written for this node and these CAs."""
+    try:
+        key = serialization.load_pem_private_key((directory / NODE_KEY).read_bytes(), password or None)
+        trusted = _read(directory / CA_CERT)
+        chain = _read(directory / NODE_CERT)
+        return (
+            len(trusted) == len(chain) == len(authorities)
+            and all(map(_has_signed, authorities, trusted))
+            and all(map(_has_signed, authorities, chain))
+            and (_common_name(chain[0]), chain[0].public_key()) == (node, key.public_key())
+        )
+    except (OSError, ValueError, TypeError, UnsupportedAlgorithm, CertificateError):
+        return False
 
 
 def _derive_ca(secret: bytes) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:

@@ -19,10 +19,11 @@ RETIRED = "retired-keys"
 
 
 def derive(folder: Path, node: str, seal_key: Path) -> list[str]:
-    """Write the files, and return the ids of the seal keys that they trust. Raises `SealError` and `OSError`."""
+    """Update the files, and return the ids of the seal keys that they trust. Raises `SealError` and `OSError`."""
     keys = trusted_keys(folder, read_all(seal_key), ())
     issue(folder, node, keys)
-    write_atomically(folder / SEAL_KEY_PATH, os.fsencode(seal_key))
+    if recorded_seal_key(folder) != seal_key:
+        write_atomically(folder / SEAL_KEY_PATH, os.fsencode(seal_key))
     share_with_children(keys[0])
     return list(map(id_of, keys))
 
