@@ -127,6 +127,26 @@ def test_init_adds_a_node_with_the_same_ca_and_seal_key(run):
     ]
 
 
+def test_added_node_inherits_the_shared_names_ports_and_paths(run):
+    options = "--host", "queues.example", "--http-port", "8443", "--raft-port", "9000", "--config-dir", "/conf"
+    run("init", *NODES, *options, "--data", "/srv/queues")
+    assert run("init", *NODES, "n4=10.0.0.4", "--add", "n4")[0] == 0
+    config = config_of("n4")
+    assert (config.http, config.raft, str(config.data), str(config.tls_ca)) == (
+        *("*:8443", "*:9000"),
+        *("/srv/queues", "/conf/ca.crt"),
+    )
+    assert config.peers == config_of("n1").peers | {"n4": "10.0.0.4:9000"}
+    assert describe([OUT / "n4" / "node.crt"])[0].hosts == ["n4", "10.0.0.4", "queues.example", "localhost"]
+
+
+def test_added_node_with_its_own_port_keeps_those_of_the_members(run):
+    run("init", NODES[1], "--raft-port", "9000")
+    assert run("init", NODES[1], "n4=10.0.0.4", "--add", "n4", "--raft-port", "7800", "--host", "more.example")[0] == 0
+    assert config_of("n4").peers == {"n2": "10.0.0.2:9000", "n4": "10.0.0.4:7800"}
+    assert describe([OUT / "n4" / "node.crt"])[0].hosts == ["n4", "10.0.0.4", "more.example", "localhost"]
+
+
 def test_init_never_overwrites(run):
     run("init", *NODES)
     (OUT / "n2").rename("moved-to-its-node")

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
 from trimaran.api.access.sealing import SEAL_KEY
@@ -20,6 +21,9 @@ from trimaran.storage.base.private_files import write_atomically
 
 CONFIG_FILE = "trimaran.toml"
 
+_CONFIG_DIRECTORY = PurePosixPath("/etc/trimaran")
+_DATA = PurePosixPath("/var/lib/trimaran")
+
 
 @dataclass(frozen=True, slots=True)
 class ClusterPlan:
@@ -29,10 +33,12 @@ class ClusterPlan:
     """Each node's host name or IP address, by node name."""
     shared_hosts: Sequence[str]
     """Further names for every certificate, such as a load balancer's."""
-    http_port: int
-    raft_port: int
-    config_directory: PurePosixPath
-    data: PurePosixPath
+    http_port: int = 7700
+    raft_port: int = 7800
+    config_directory: PurePosixPath = _CONFIG_DIRECTORY
+    data: PurePosixPath = _DATA
+    member_ports: Mapping[str, int] = field(default_factory=dict)
+    """The Raft ports of the nodes that exist already."""
 
     def http(self, node: str) -> Address:
         """The address at which clients reach a node."""
@@ -40,7 +46,32 @@ class ClusterPlan:
 
     def raft(self, node: str) -> Address:
         """The address at which the other nodes reach a node."""
-        return Address(self.hosts[node], self.raft_port)
+        return Address(self.hosts[node], self.member_ports.get(node, self.raft_port))
+
+
+def inherited_plan(directory: Path, hosts: Mapping[str, str]) -> ClusterPlan:
+    """Return a plan with the shared names, the ports and the paths of the nodes in `directory`.
+
+    Raises `CertificateError`.
+    """
+    names = [each for node, each in known_hosts(directory).items() if node in hosts]
+    own = {"localhost", *hosts.values()}
+    shared = [name for name in (names[0] if names else ()) if name not in own and all(name in each for each in names)]
+    plan = ClusterPlan(hosts, shared)
+    # Prefer the files of a current member. Those of a removed one are better than the defaults.
+    for path in sorted(directory.glob(f"*/{CONFIG_FILE}"), key=lambda path: (path.parent.name in hosts, path)):
+        try:
+            settings = tomllib.loads(path.read_text(encoding="utf-8-sig"))
+            ports = {name: Address.parse(address).port for name, address in settings["peers"].items()}
+            http, raft = (Address.parse(settings[name]).port for name in ("http", "raft"))
+            folders = PurePosixPath(settings["seal_key"]).parent, PurePosixPath(settings["data"])
+        except (OSError, ValueError, KeyError, TypeError) as error:
+            cause = f"it lacks {error}" if isinstance(error, KeyError) else error
+            raise CertificateError(
+                f"the ports and paths in {path} cannot be read: {cause}; repair or move it"
+            ) from error
+        plan = ClusterPlan(hosts, shared, http, raft, *folders, {**plan.member_ports, **ports})
+    return plan
 
 
 def create_cluster(

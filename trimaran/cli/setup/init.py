@@ -18,7 +18,7 @@ from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import UsageError, print_line, print_stderr
 from trimaran.cluster.raft.membership import MEMBERS_MAX, VOTERS_MAX
 from trimaran.node.certificates import CA_CERT, CA_KEY, NODE_DAYS
-from trimaran.node.cluster_files import ClusterPlan, add_node, create_cluster
+from trimaran.node.cluster_files import ClusterPlan, add_node, create_cluster, inherited_plan
 from trimaran.node.config import PORT_MAX, SHARD_PORTS
 from trimaran.storage.base.key_file import STORAGE_KEY
 
@@ -39,14 +39,22 @@ def init(
         tuple[str, ...], Parameter(negative="", help="A further name for every certificate, such as a load balancer's.")
     ] = (),
     directory: Annotated[UserPath, Parameter(name=["--dir"], help="The directory to write to.")] = DIRECTORY,
-    http_port: Annotated[int, Parameter(validator=_port, help="The nodes' port for clients.")] = 7700,
+    http_port: Annotated[
+        int | None, Parameter(validator=_port, help="The nodes' port for clients. Default: 7700.")
+    ] = None,
     raft_port: Annotated[
-        int, Parameter(validator=_port, help=f"The nodes' port for each other. Shards use the next {SHARD_PORTS}.")
-    ] = 7800,
-    config_dir: Annotated[str, Parameter(help="Where you will put these files on each node.")] = "/etc/trimaran",
+        int | None,
+        Parameter(
+            validator=_port, help=f"The nodes' port for each other. Shards use the next {SHARD_PORTS}. Default: 7800."
+        ),
+    ] = None,
+    config_dir: Annotated[
+        str | None, Parameter(help="Where you will put these files on each node. Default: /etc/trimaran.")
+    ] = None,
     data: Annotated[
-        str, Parameter(help=f"The data directory on each node. For containers, use {IMAGE_DATA}.")
-    ] = "/var/lib/trimaran",
+        str | None,
+        Parameter(help=f"Each node's data directory. Default: /var/lib/trimaran. For containers, use {IMAGE_DATA}."),
+    ] = None,
     days: NodeDays = NODE_DAYS,
     seal_key: Annotated[
         UserPath | None, Parameter(help="An existing seal key to use, for a cluster that you restore from a backup.")
@@ -58,7 +66,7 @@ def init(
     """Write the files of a secured cluster: each node's configuration, certificates, seal key and storage key.
 
     It contacts no machine, and never overwrites a file. To add a node later, list the current members and the new
-    node, and repeat your other options.
+    node. It gets their shared names, and by default their ports and paths.
 
     ```
     trimaran init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
@@ -66,16 +74,19 @@ def init(
     trimaran init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 n4=10.0.0.4 --add n4
     ```
     """
-    if http_port == raft_port:
-        raise UsageError(f"--http-port and --raft-port are both {http_port}: give each its own")
+    hosts = _parse_nodes(nodes, VOTERS_MAX if add is None else MEMBERS_MAX)  # all founders vote
+    usual = ClusterPlan(hosts, []) if add is None else inherited_plan(directory, hosts)
     plan = ClusterPlan(
-        _parse_nodes(nodes, VOTERS_MAX if add is None else MEMBERS_MAX),  # all founders vote
-        [_parse_host(each) for each in host],
-        http_port,
-        raft_port,
-        _path_on_nodes("--config-dir", config_dir),
-        _path_on_nodes("--data", data),
+        hosts,
+        list(dict.fromkeys([*usual.shared_hosts, *map(_parse_host, host)])),
+        http_port or usual.http_port,
+        raft_port or usual.raft_port,
+        usual.config_directory if config_dir is None else _path_on_nodes("--config-dir", config_dir),
+        usual.data if data is None else _path_on_nodes("--data", data),
+        {node: port for node, port in usual.member_ports.items() if node != add},
     )
+    if plan.http_port == plan.raft_port:
+        raise UsageError(f"--http-port and --raft-port are both {plan.http_port}: give each its own")
     if add is None:
         if not unencrypted and plan.config_directory.is_relative_to(plan.data):
             print_stderr("trimaran: storage is not encrypted, because its key in --config-dir would be inside --data")
