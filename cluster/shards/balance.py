@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from heapq import nlargest
 from itertools import accumulate
 from math import gcd
+from statistics import median_high
 
 from trimaran.cluster.shards import tasks
 from trimaran.cluster.shards.errors import ChangeError
@@ -17,7 +18,8 @@ from trimaran.storage.records.shards import ShardMap, Task
 from trimaran.storage.roles import ALL_QUEUES
 
 REPLICAS = 3
-"""Replicas of a new shard, unless the operator names its nodes."""
+"""The fewest replicas that tolerate a failure."""
+REPLICAS_FOR_TWO_FAILURES = 5
 RATE_MIN = 10.0
 """Below this total, rates are mostly random, and count for correspondingly less."""
 BYTES_MIN = 64 * 1024 * 1024
@@ -31,8 +33,16 @@ SCATTERED_MAX = 100
 class Planner:
     """Collects tasks, and tracks the map that they will produce."""
 
-    def __init__(self, shard_map: ShardMap, spare_bytes: Mapping[str, int], families: Sequence[Family] = ()) -> None:
-        """`spare_bytes` has the free space of each node that may get new replicas."""
+    def __init__(
+        self, shard_map: ShardMap, spare_bytes: Mapping[str, int], families: Sequence[Family] = (), replicas: int = 0
+    ) -> None:
+        """`spare_bytes` has the free space of each node that may get new replicas.
+
+        `replicas` is the number for each shard. By default, the cluster tolerates as many failures as it does now, up
+        to two.
+        """
+        now = median_high([len(each.replicas) for each in shard_map.shards.values()] or [len(spare_bytes)])
+        self.replicas = replicas or (REPLICAS if now < REPLICAS_FOR_TWO_FAILURES else REPLICAS_FOR_TWO_FAILURES)
         self.shard_map = shard_map
         self._spare_bytes = spare_bytes
         self.tasks: list[Task] = []
@@ -54,7 +64,7 @@ class Planner:
     def _replica_counts(self) -> Counter[str]:
         return Counter(node for shard in self.shard_map.shards for node in tasks.nodes_of(self.shard_map, shard))
 
-    def emptiest(self, count: int = REPLICAS, but: Collection[str] = ()) -> tuple[str, ...]:
+    def emptiest(self, count: int, but: Collection[str] = ()) -> tuple[str, ...]:
         """Return up to `count` nodes: those with the fewest replicas, then the least load, then the most space."""
         counts = self._replica_counts()
         load = dict.fromkeys(self._spare_bytes, 0.0)
@@ -72,7 +82,7 @@ class Planner:
         if not self.shard_map.shards:
             self._families = {1: self._families.get(0, [])}
             self._weights = {1: self._weights.get(0, 0.0)}
-            self.add(Task("split", 0, 1, (ALL_QUEUES,), tuple(nodes) or self.emptiest()))
+            self.add(Task("split", 0, 1, (ALL_QUEUES,), tuple(nodes) or self.emptiest(self.replicas)))
 
     def drain(self, node: str) -> None:
         """Plan to move every replica off `node`. Raises `ChangeError`."""
@@ -88,7 +98,7 @@ class Planner:
     def default_shards(self) -> int:
         """Return the smallest number of shards, not below the current one, that gives all nodes as many replicas."""
         nodes = len(self._spare_bytes)
-        unit = nodes // gcd(nodes, min(REPLICAS, nodes))
+        unit = nodes // gcd(nodes, min(self.replicas, nodes))
         return -(-max(1, len(self.shard_map.shards)) // unit) * unit
 
     def balance(self, shards: int) -> None:
@@ -103,7 +113,7 @@ class Planner:
         for node in sorted(self._replica_counts().keys() - self._spare_bytes.keys()):
             self.drain(node)
         for shard in self.shard_map.shards:
-            while len(holders := tasks.nodes_of(self.shard_map, shard)) < min(REPLICAS, len(self._spare_bytes)):
+            while len(holders := tasks.nodes_of(self.shard_map, shard)) < min(self.replicas, len(self._spare_bytes)):
                 self.add(Task("move", shard, nodes=self.emptiest(1, but=holders)))
         while (move := self._evening_move()) is not None:
             self.add(move)
@@ -159,7 +169,7 @@ class Planner:
         patterns = patterns_for(leaving, names, has_invented=not all(map(is_movable, staying)))
         self._families |= {shard: staying, target: part}
         self._weights |= {shard: self._weight(staying), target: self._weight(part)}
-        self.add(Task("split", shard, target, patterns, self.emptiest()))
+        self.add(Task("split", shard, target, patterns, self.emptiest(self.replicas)))
 
     def _evening_move(self) -> Task | None:
         """Return a move from the node with the most replicas to one with at least two fewer, if there is one."""

@@ -47,6 +47,7 @@ class Goal(NamedTuple):
     leaving: str = ""
     shards: int = 0
     sample_s: float = 0.0
+    replicas: int = 0
 
 
 class Effect(NamedTuple):
@@ -77,7 +78,7 @@ async def make_plan(router: ShardRouter, goal: Goal) -> ShardPlan:
     # Replicas can be moved while another shard is down, so that a second failure does not block the repair.
     families = [] if goal.kind in ("move", "drain") else await measure_families(router, goal.sample_s)
     spare_bytes = {node: resources[node].spare_bytes for node in usable if node in resources}
-    planner = Planner(shard_map, spare_bytes, families)
+    planner = Planner(shard_map, spare_bytes, families, goal.replicas)
     notes = list[str]()
     match goal.kind:
         case "balance":
@@ -98,7 +99,8 @@ async def make_plan(router: ShardRouter, goal: Goal) -> ShardPlan:
                 planner.add(Task("assign", shard, goal.target, goal.patterns))
             else:
                 target = tasks.next_shard(planner.shard_map)
-                planner.add(Task("split", shard, target, goal.patterns, goal.nodes or planner.emptiest()))
+                nodes = goal.nodes or planner.emptiest(planner.replicas)
+                planner.add(Task("split", shard, target, goal.patterns, nodes))
         case "move":
             shard = goal.shard or 0
             holders = tasks.nodes_of(shard_map, shard) if shard in shard_map.shards else []

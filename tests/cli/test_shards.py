@@ -130,6 +130,7 @@ def test_families_are_limited_in_the_table_but_not_in_json(node):
     ("line", "goal"),
     [
         ("shards balance --shards 4", {"kind": "balance", "shards": 4}),
+        ("shards balance --replicas 3", {"kind": "balance", "replicas": 3}),
         ("shards enable --on n1,n2,n3", {"kind": "enable", "nodes": ["n1", "n2", "n3"]}),
         (
             "shards split a* b a* --on n4 --shard 2",

@@ -49,7 +49,7 @@ def queues(count: int, prefix: str = "q") -> list[Family]:
 def planner_for(shard_map: ShardMap, nodes: int, found: Sequence[Family]) -> Planner:
     routes = Routes(shard_map.steps)
     placed = [family._replace(shard=routes.shard_of(family.names[0])) for family in found]
-    return Planner(shard_map, dict.fromkeys(MEMBERS[:nodes], 1 << 40), placed)
+    return Planner(shard_map, dict.fromkeys(MEMBERS[:nodes], 1 << 40), placed, REPLICAS)
 
 
 def balanced(shard_map: ShardMap, nodes: int, found: Sequence[Family], shards: int = 0) -> ShardMap:
@@ -234,3 +234,14 @@ def test_leaders_are_not_spread_to_a_node_that_is_stopping(is_stopping, expected
     )
     Upkeep(Mock(shard_0=shard, data_shards={1: shard}))._spread_leaders()
     assert requested == expected
+
+
+@pytest.mark.parametrize(
+    ("nodes", "first_shard", "replicas"), [(4, 0, 3), (5, 0, 5), (9, 0, 5), (6, 3, 3), (6, 5, 5), (9, 5, 5)]
+)
+def test_shards_tolerate_as_many_failures_as_before_their_split(nodes: int, first_shard: int, replicas: int) -> None:
+    first = [Task("split", 0, 1, ("*",), tuple(MEMBERS[:first_shard]))] if first_shard else []
+    found = [family._replace(shard=len(first)) for family in queues(4)]
+    planner = Planner(tasks.after(ShardMap(), first), dict.fromkeys(MEMBERS[:nodes], 1 << 40), found)
+    planner.balance(2)
+    assert [len(shard.replicas) for shard in planner.shard_map.shards.values()] == [replicas, replicas]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from cyclopts import App, Parameter
 
@@ -38,9 +38,7 @@ _NODE = re.compile(r"[A-Za-z0-9_-]{1,32}")
 Patterns = Annotated[
     str, Parameter(name="PATTERN", help="Names of queues, topics and schedules, with * for any characters. Quote them.")
 ]
-On = Annotated[
-    str | None, Parameter(help="The nodes of the new shard, comma-separated. Default: the three emptiest ones.")
-]
+On = Annotated[str | None, Parameter(help="The nodes of the new shard, comma-separated. Default: the emptiest ones.")]
 Source = Annotated[int | None, Parameter(help="The shard that gives up the names. Default: the one that has them.")]
 
 shards = App(
@@ -102,6 +100,10 @@ def families(
 def balance(
     *,
     shards: Annotated[int | None, Parameter(help="Number of shards. Default: enough to use all nodes evenly.")] = None,
+    replicas: Annotated[
+        Literal[3, 5] | None,
+        Parameter(help="Replicas of each shard: 3 tolerate one failure, and 5 two. Default: as the cluster does now."),
+    ] = None,
     options: ChangeOptions = DEFAULT_OPTIONS,
 ) -> None:
     """Measure the load for a few seconds, and spread it over all nodes by splitting shards and moving replicas.
@@ -114,6 +116,7 @@ def balance(
     ```
     """
     goal = {"kind": "balance", "shards": 0 if shards is None else _shard("--shards", shards)}
+    goal |= {} if replicas is None else {"replicas": replicas}
     change_shards(goal, options, nothing_to_do="no split or move would spread the load better")
 
 

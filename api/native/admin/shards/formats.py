@@ -46,6 +46,9 @@ class GoalIn(RequestBody):
     leaving: Annotated[_Node, describe("For move and drain, the node that gives up replicas.")] = ""
     shards: Annotated[_Shard, describe("For balance, the number of shards. 0 chooses it from the nodes.")] = 0
     sample_ms: Annotated[int, Meta(ge=0, le=SAMPLE_MS_MAX), describe("How long rates are measured.")] = 3000
+    replicas: Annotated[
+        Literal[0, 3, 5], describe("The replicas of each new shard. 0 keeps the number of failures that are tolerated.")
+    ] = 0
 
 
 class TaskBody(RequestBody):

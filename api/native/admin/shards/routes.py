@@ -80,7 +80,7 @@ async def plan_shard_change(request: web.Request) -> web.Response:
     patterns = tuple(body.patterns)
     nodes = tuple(body.nodes)
     sample_s = body.sample_ms / 1000
-    goal = Goal(body.kind, patterns, body.shard, body.target, nodes, body.leaving, body.shards, sample_s)
+    goal = Goal(body.kind, patterns, body.shard, body.target, nodes, body.leaving, body.shards, sample_s, body.replicas)
     with _changing(request) as router:
         try:
             plan = await make_plan(router, goal)
