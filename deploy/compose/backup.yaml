@@ -16,7 +16,7 @@ services:
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
-    command: [backup, run, /backups, --key, /keys/backup.key, --every, 15m, --keep, 7d, --follow]
+    command: [backup, run, /backups, --key, /keys/backup.key, --every, 15m, --keep, 7d]
     depends_on:
       n1: {condition: service_healthy}
     restart: always

@@ -179,7 +179,7 @@ def test_backup_unit_writes_to_s3(cluster):
     with cluster.service(sys.executable, "-m", "moto.server", "--host", WORKSTATION_ADDRESS, "--port", "5000"):
         create = f"curl --silent --fail --request PUT http://{WORKSTATION_ADDRESS}:5000/bucket"
         wait_until(lambda: cluster.attempt(WORKSTATION, create).code == 0, "the bucket exists")
-        settings = f"AWS_ENDPOINT_URL={url}\nOPTIONS=--every 1h --keep 30d --follow\nAWS_REGION"
+        settings = f"AWS_ENDPOINT_URL={url}\nOPTIONS=--every 1h --keep 30d\nAWS_REGION"
         cluster.run(ENABLE_BACKUPS.replace("…", "dummy").replace("AWS_REGION", settings))
         wait_for_line(cluster, "n3", "point 1 at", "--unit trimaran-backup --priority info..info")
         cluster.on("n3", "systemctl stop trimaran-backup")

@@ -39,7 +39,7 @@ EVERYTHING = {
         "public_url": "https://q.example",
         "push_allow": "public,10.2.0.0/16",
     },
-    "backup": BACKUP | {"envSecret": "aws", "follow": True},
+    "backup": BACKUP | {"envSecret": "aws", "follow": False},
     "serviceMonitor": {"enabled": True, "keySecret": "monitor", "labels": {"release": "prometheus"}},
     "networkPolicy": {"enabled": True},
     "storageKey": {"existingSecret": "storage-key"},
@@ -189,14 +189,18 @@ def test_chart_declares_the_shard_ports_and_opens_them_only_to_the_nodes(tmp_pat
     assert [port["containerPort"] for port in node["ports"]] == ports
     assert [port["port"] for port in objects["Service/trimaran-nodes"]["spec"]["ports"]] == ports
     assert objects["NetworkPolicy/trimaran"]["spec"]["ingress"] == [
-        {"ports": [{"port": 7700}]},
+        {"ports": [{"port": 7700}, {"port": 7699}]},
         {"ports": [{"port": 7800, "endPort": 7803}], "from": [{"podSelector": objects[SET]["spec"]["selector"]}]},
     ]
     assert node["readinessProbe"]["httpGet"]["path"] == "/readyz?for=startup"
 
 
-def test_chart_probes_the_liveness_port_if_the_node_has_one(objects, tmp_path):
-    assert pod_of(objects)["spec"]["containers"][0]["livenessProbe"]["httpGet"]["port"] == "api"
+def test_chart_probes_a_liveness_port_by_default(objects, tmp_path):
+    probe = pod_of(objects)["spec"]["containers"][0]["livenessProbe"]["httpGet"]
+    assert probe == {"path": "/healthz", "port": prepare(objects, tmp_path).liveness_port, "scheme": "HTTP"}
+
+
+def test_chart_probes_the_configured_liveness_port(tmp_path):
     objects = render({"config": {"liveness_port": 7801}, "shardPorts": 2, "networkPolicy": {"enabled": True}})
     config = prepare(objects, tmp_path)
     probe = pod_of(objects)["spec"]["containers"][0]["livenessProbe"]["httpGet"]
@@ -205,12 +209,16 @@ def test_chart_probes_the_liveness_port_if_the_node_has_one(objects, tmp_path):
     assert shard_ports(config) == [7802]
 
 
+def test_chart_backups_follow_the_log_by_default():
+    assert pod_of(render({"backup": BACKUP}))["spec"]["containers"][1]["args"][-1] == "--follow"
+
+
 def test_chart_commands_parse(objects):
     node, backup = pod_of(objects)["spec"]["containers"]
     for program, *arguments in (command_line(node), backup["args"]):
         assert program == "trimaran"
         parse(arguments)
-    assert backup["args"][-1] == "--follow"
+    assert backup["args"][-1] == "--no-follow"
 
 
 def test_chart_selectors_ports_and_volumes_refer_to_what_exists(objects):

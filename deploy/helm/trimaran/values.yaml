@@ -104,7 +104,8 @@ backup:
   volume: {}
   every: 15m
   keep: 7d
-  follow: false
+  # Between the backups, copy the latest changes every ten seconds.
+  follow: true
   # The number of the pod that takes the backups.
   pod: 0
   # Every pod reserves the requests, although only one takes backups.

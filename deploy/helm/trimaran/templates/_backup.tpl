@@ -48,9 +48,7 @@ args:
   - --config=/etc/trimaran/config/trimaran.toml
   - --every={{ $backup.every }}
   - --keep={{ $backup.keep }}
-  {{- if $backup.follow }}
-  - --follow
-  {{- end }}
+  - {{ if $backup.follow }}--follow{{ else }}--no-follow{{ end }}
 resources: {{- toYaml $backup.resources | nindent 2 }}
 volumeMounts:
   {{- include "trimaran.mounts" . | nindent 2 }}

@@ -62,9 +62,15 @@ plain_http = true
 https_cert = "/etc/trimaran/https/tls.crt"
 https_key = "/etc/trimaran/https/tls.key"
 {{- end }}
-{{- range $setting, $value := .Values.config }}
+liveness_port = {{ include "trimaran.livenessPort" . }}
+{{- range $setting, $value := omit .Values.config "liveness_port" }}
 {{ $setting }} = {{ toRawJson $value }}
 {{- end }}
+{{- end }}
+
+{{/* The liveness probe has its own port, because an overloaded node may not get to new connections on the clients'. */}}
+{{- define "trimaran.livenessPort" -}}
+{{ .Values.config.liveness_port | default 7699 | int }}
 {{- end }}
 
 {{/* The fields that all containers share. `env` comes last, so that a container can extend it. */}}

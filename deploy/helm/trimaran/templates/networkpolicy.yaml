@@ -9,7 +9,7 @@ spec:
     matchLabels: {{- include "trimaran.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: 7700}{{ with .Values.config.liveness_port }}, {port: {{ int . }}}{{ end }}]
+    - ports: [{port: 7700}, {port: {{ include "trimaran.livenessPort" . }}}]
     # The Raft port and the shard ports.
     - ports: [{port: 7800, endPort: {{ add 7800 .Values.shardPorts }}}]
       from:

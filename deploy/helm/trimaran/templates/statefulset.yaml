@@ -102,14 +102,8 @@ spec:
           livenessProbe:
             periodSeconds: 10
             timeoutSeconds: 5
-            {{- with .Values.config.liveness_port }}
-            httpGet: {path: /healthz, port: {{ int . }}, scheme: HTTP}
+            httpGet: {path: /healthz, port: {{ include "trimaran.livenessPort" . }}, scheme: HTTP}
             failureThreshold: 6
-            {{- else }}
-            httpGet: {path: /healthz, port: api, scheme: {{ $scheme }}}
-            # Allow five minutes, because an overloaded node may not get to new connections on the clients' port.
-            failureThreshold: 30
-            {{- end }}
           # A pod is not ready while it lacks a replica's data, but the outage of one shard does not empty the Service.
           readinessProbe:
             httpGet: {path: "/readyz?for=startup", port: api, scheme: {{ $scheme }}}
