@@ -175,9 +175,6 @@ class Encryption(KeyUse):
     def findings(self) -> Iterator[Finding]:
         """Yield a finding for each node that lags behind, or that lacks a key which it needs."""
         yield from (self._finding(name) for name, each in self.verdicts.items() if each.state in self.codes)
-        if self.state == "complete" and self.record.requires_encryption is None:
-            what = "Encryption is not required, so an empty node without a storage key would store messages readably"
-            yield finding("encryption-optional", what)
 
 
 def find_exposed_files(checks: Mapping[str, SelfChecks | None]) -> Iterator[Finding]:

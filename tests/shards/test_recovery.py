@@ -152,6 +152,12 @@ async def test_survivor_that_missed_a_split_prevails_over_a_returning_majority(t
         await has_messages(cluster, "n3", "b", 1)
         assert [each["queue"] for each in (await cluster.ok("n2", "GET", "/v1/queues"))["queues"]] == ["a", "b"]
 
+        async def are_kept() -> bool:
+            problems = (await cluster.ok("n3", "GET", "/v1/problems"))["problems"]
+            return sum(each["code"] == "replica-set-aside" for each in problems) == 2
+
+        await eventually(are_kept, "n1 and n2 report the replicas that have the lost write")
+
 
 @pytest.mark.processes
 @pytest.mark.extended

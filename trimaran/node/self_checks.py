@@ -19,6 +19,7 @@ from trimaran.api.identity.problems import describe_issuers, issuer_notices
 from trimaran.api.input.addresses import Address
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.wire import Notice
+from trimaran.cluster.replica.shards.set_aside import set_aside_notices
 from trimaran.node import derived_tls
 from trimaran.node.config import Config
 from trimaran.node.errors import CertificateError
@@ -87,6 +88,7 @@ class SelfChecker:
         config = self._config
         notices += await asyncio.to_thread(self._tls_files.notices)
         notices += await asyncio.to_thread(self._check_restart)
+        notices += await asyncio.to_thread(set_aside_notices, config.data, config.node)
         notices += issuer_notices(self._issuers, config.node, keys, client.shard_0.self_checks())
         seal_keys = describe_seal_keys(seal)
         if derives:

@@ -41,7 +41,7 @@ def test_nodes_that_lag_are_reported_even_as_a_majority(keys, code, said):
 def test_rotation_is_complete_only_if_every_node_is_known():
     cases = [judged(PLAIN, None), judged(NEW, NEW), judged(NEW, None), judged(NEW, NEW, is_reachable=False)]
     assert [each.state for each in cases] == ["off", "complete", "incomplete", "incomplete"]
-    assert [found.code for each in cases for found in each.findings()] == ["encryption-optional"]
+    assert [found.code for each in cases for found in each.findings()] == []
 
 
 def test_refused_node_is_shown_with_the_refusal():
@@ -61,14 +61,14 @@ def test_node_that_could_not_start_again_is_critical():
 @pytest.mark.parametrize(
     ("keys", "is_required", "codes"),
     [
-        (NEW, None, ["encryption-optional"]),
+        (NEW, None, []),
         (NEW, False, []),
         (NEW, True, []),
         (PLAIN, None, []),
         (PLAIN, True, ["encryption-behind"]),
     ],
 )
-def test_requirement_of_encryption_is_advised_until_it_is_decided(keys, is_required, codes):
+def test_only_a_node_that_lacks_required_encryption_is_reported(keys, is_required, codes):
     found = judged(keys, record=KeyRecord(requires_encryption=is_required))
     assert [each.code for each in found.findings()] == codes
 

@@ -16,6 +16,7 @@ from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.replica.shards.assignment import Assignment
 from trimaran.cluster.replica.shards.founding import is_copy, prepare_store
 from trimaran.cluster.replica.shards.layout import Layout, directory_of, write_layout
+from trimaran.cluster.replica.shards.set_aside import set_aside_notices
 from trimaran.cluster.replica.side_files import remove_side_files, write_members
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.shards import tasks
@@ -165,11 +166,13 @@ async def test_replica_that_a_forced_recovery_has_dropped_is_set_aside_and_repor
     write_members(directory, THREE)
     (directory / STORE).mkdir(exist_ok=True)
     (directory / STORE / "last copy").write_text("a lost write")
+    assert set_aside_notices(tmp_path, "n1") == []
     place(tmp_path, with_shard("n3.1.2"))
     assert replicas.wanted() == []
     await replicas.clean_up(())
     assert not directory.exists()
     assert (tmp_path / "damaged" / directory.name / STORE / "last copy").read_text() == "a lost write"
+    assert [each.code for each in set_aside_notices(tmp_path, "n1")] == ["replica-set-aside"]
 
 
 async def test_retired_replica_is_kept_if_its_membership_cannot_be_read(config: ReplicaConfig, tmp_path: Path) -> None:
