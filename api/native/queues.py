@@ -18,6 +18,7 @@ from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, re
 from trimaran.api.http.request import MESSAGE_ID_MAX, choice, integer, queue_name, read, read_bytes, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.input.losses import Loss
+from trimaran.api.native.bulk import AS_OF, parse_boundary
 from trimaran.api.native.confirmation import CONFIRM, is_confirmed, require_confirmation
 from trimaran.api.native.deletions import check_queue_deletion
 from trimaran.api.native.filters import FilterTimeoutOut, filter_timeout
@@ -316,7 +317,7 @@ async def get_queue(request: web.Request) -> web.Response:
 
 async def delete_queue(request: web.Request) -> web.Response:
     """Delete a queue and all its messages."""
-    last_id = integer(request, "last_id", 0, 0, MESSAGE_ID_MAX) if "last_id" in request.query else None
+    last_id = _expected_last_id(request)
     await check_queue_deletion(request, queue_name(request))
     await submit(request, DeleteQueue(queue_name(request), last_id=last_id))
     return web.Response(status=204, headers={"Server": SERVER})
@@ -324,9 +325,18 @@ async def delete_queue(request: web.Request) -> web.Response:
 
 async def purge_queue(request: web.Request) -> web.Response:
     """Delete all messages in a queue."""
-    last_id = integer(request, "last_id", 0, 0, MESSAGE_ID_MAX) if "last_id" in request.query else None
+    last_id = _expected_last_id(request)
     outcome = (await submit(request, PurgeQueue(queue_name(request), last_id=last_id))).outcome
     return respond(request, PurgedOut(outcome.count))
+
+
+def _expected_last_id(request: web.Request) -> int | None:
+    """Return the id after which a new message refuses a purge or a deletion, which cannot leave single messages out."""
+    boundary = parse_boundary(request.query.get("as_of"), "as_of")
+    ids = [] if boundary is None else [boundary.last_id]
+    if "last_id" in request.query:
+        ids.append(integer(request, "last_id", 0, 0, MESSAGE_ID_MAX))
+    return min(ids, default=None)
 
 
 def _queue(info: QueueInfo, too_new: list[str]) -> QueueOut:
@@ -408,12 +418,16 @@ ROUTES = Section.QUEUES.routes(
     Example("/v1/queues/orders/loss/check", {"retention_ms": 3_600_000}),
     Route("GET", "/v1/queues/{queue}", get_queue, Right.LOOK, None, {200: QueueOut}, [CONSISTENCY]),
     Example("/v1/queues/orders?consistency=local"),
-    Route("DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY, _LAST_ID, CONFIRM]),
+    Route(
+        "DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY, AS_OF, _LAST_ID, CONFIRM]
+    ),
     Example("/v1/queues/orders", status=204),
     Route("POST", "/v1/queues/{queue}/pause", pause_queue, Right.MANAGE, None, {200: QueuePutOut}, [KEY]),
     Example("/v1/queues/orders/pause"),
     Route("POST", "/v1/queues/{queue}/resume", resume_queue, Right.MANAGE, None, {200: QueuePutOut}, [KEY]),
     Example("/v1/queues/orders/resume"),
-    Route("POST", "/v1/queues/{queue}/purge", purge_queue, Right.MANAGE, None, {200: PurgedOut}, [KEY, _LAST_ID]),
+    Route(
+        "POST", "/v1/queues/{queue}/purge", purge_queue, Right.MANAGE, None, {200: PurgedOut}, [KEY, AS_OF, _LAST_ID]
+    ),
     Example("/v1/queues/orders/purge", response={"purged": 4}),
 )

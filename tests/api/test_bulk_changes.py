@@ -87,6 +87,16 @@ async def test_boundary_of_one_dry_run_holds_for_other_bulk_routes(node, route, 
     assert await count(node, state) == 8
 
 
+@pytest.mark.parametrize(("method", "path"), [("POST", f"{JOBS}/purge"), ("DELETE", JOBS)])
+async def test_boundary_refuses_to_empty_a_queue_that_has_a_newer_message(node, method, path):
+    previews = []
+    for _ in range(2):
+        await send(node, "jobs", "x")
+        previews.append((await ask(node, "POST", f"{JOBS}/delete-matching", {"dry_run": True}))["as_of"])
+    assert (await ask(node, method, f"{path}?as_of={previews[0]}"))["type"].endswith("queue-changed")
+    assert (await ask(node, method, f"{path}?as_of={previews[1]}")).status < 300
+
+
 async def test_redrive_leaves_messages_that_die_while_it_runs(node):
     fail_the_rest = await fail_two_of_ten(node, "dead")
     await ask(node, "POST", f"{JOBS}/redrive", {"rate": {"messages": 1, "burst": 1}})
