@@ -44,6 +44,7 @@ from trimaran.api.native.messages import (
 )
 from trimaran.api.native.overview import flow
 from trimaran.api.native.problems import report
+from trimaran.api.native.stored_responses import with_stored_response
 from trimaran.api.native.workflows import results, state, upload
 from trimaran.api.openapi import document
 from trimaran.api.openapi.route import DocumentedRoute
@@ -112,7 +113,7 @@ ROUTES: tuple[DocumentedRoute, ...] = (
     *endpoint.ROUTES,
 )
 SERVED = (
-    *ROUTES,
+    *map(with_stored_response, ROUTES),
     *(replace(route, method="HEAD") for route in ROUTES if route.method == "GET" and route.right is not Right.RECEIVE),
     stream_endpoint.ROUTE,
 )

@@ -145,6 +145,8 @@ SELECTIVE_REDRIVE_LEVEL = 13
 """A redrive can leave ordinary messages alone, and count the messages that it skips (`storage.rules.redrive`)."""
 BULK_CHANGES_LEVEL = 13
 """A bulk change has a boundary in time, and each of its parts is one operation (`storage.operations.bulk`)."""
+STORED_RESPONSES_LEVEL = 13
+"""A gateway can store a whole response under an idempotency key (`storage.operations.responses`)."""
 DEFAULT_DEDUP_LEVEL = 13
 """A queue without a window remembers dedup ids for five minutes, and no queue forgets one sooner to make room."""
 

@@ -72,6 +72,7 @@ from trimaran.storage.operations.refusals import (
     Refused,
 )
 from trimaran.storage.operations.registrations import RegistrationOperation
+from trimaran.storage.operations.responses import StoreResponse
 from trimaran.storage.operations.retries import RetryNow
 from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperation
 from trimaran.storage.operations.send import Send, Sent
@@ -329,6 +330,8 @@ def _dispatch_management(work: UnitOfWork, operation: Management) -> Outcome:
         return push_targets.apply(work, operation)
     if isinstance(operation, RetryNow):
         return retry_now(work, operation)
+    if isinstance(operation, StoreResponse):
+        return operation.response or Refused(MALFORMED)
     if isinstance(operation, ChangeInBulk):
         return change_in_bulk(work, operation, _dispatch_management)
     if isinstance(operation, SetOwner):

@@ -64,6 +64,7 @@ from trimaran.storage.operations.receive import DeactivateConsumer, Receive, Rec
 from trimaran.storage.operations.redrive import RedriveOperation, RedriveOutcome, RedriveQuery, StepRedrive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import RegistrationOperation, RegistrationOutcome, RegistrationQuery
+from trimaran.storage.operations.responses import StoredResponse, StoreResponse
 from trimaran.storage.operations.retries import FindRetries, RetriedNow, RetriesFound, RetryNow
 from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperation, ScheduleOutcome, ScheduleQuery
 from trimaran.storage.operations.search import SearchOutcome, SearchQuery
@@ -120,6 +121,7 @@ Management = (
     | PushOperation
     | RetryNow
     | ChangeInBulk
+    | StoreResponse
     | SetOwner
     | AuthorityOperation
 )
@@ -255,6 +257,7 @@ Outcome = (
     | RetriesFound
     | ChangedInBulk
     | Boundary
+    | StoredResponse
     | Settled
     | Published
     | PublishedWithRepeats

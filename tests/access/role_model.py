@@ -16,7 +16,7 @@ TABLE = {
 
 ON_ONE_RESOURCE = {
     ("see", "queue"): "GetQueue GetHistory ExplainMessage AwaitCompletion GetPushTarget ListOrigins GetRedrive "
-    "CountRetries GetSender "
+    "CountRetries GetSender GetBoundary "
     "ListRedrives GetWorkflow ListWorkflows ListSteps ReadWorkflowResult",  # the routes check the workflow's queues
     ("read", "queue"): "Browse GetMessage FindMessages PreviewRedrive GroupDeadLetters GroupByTask "
     "SearchContent ListHolders "
@@ -24,7 +24,7 @@ ON_ONE_RESOURCE = {
     ("send", "queue"): "Send UploadWorkflow",
     ("receive", "queue"): "Receive Ack Nack Extend CompleteStep",
     ("manage", "queue"): "PutQueue DeleteQueue PurgeQueue ChangeMessage CancelMessage PutPushTarget DeletePushTarget "
-    "ResumePushTarget StartRedrive CancelRedrive RetryDeadLetter RetryNow FindRetries CancelWorkflow",
+    "ResumePushTarget StartRedrive CancelRedrive RetryDeadLetter RetryNow FindRetries CancelWorkflow ChangeInBulk",
     ("see", "topic"): "GetTopic ListSubscriptions ListHttpSubscriptions PreviewPublish GetRoutes",
     ("send", "topic"): "Publish",
     ("subscribe", "topic"): "DeleteSubscription",
@@ -41,6 +41,7 @@ ON_THE_CLUSTER = [
     (
         {"admin"},
         "CreateAccessKey EditAccessKey RevokeAccessKey ListAccessKeys CreateSigningKey AddSigningKey ListSigningKeys "
+        "StoreResponse "
         "GetAwsState RecordBackup ForgetBackups MarkRestored ResumeCluster StepIndexing RecordKeys RequireEncryption "
         "ResealSecret ResealPushTarget RaiseLevel AdoptMigration DeactivateConsumer ReportPushHealth GetPushVersion "
         "ConfirmHttpSubscription PutQuota DeleteQuota ListQuotas StepRedrive FireSchedule EndLeases PutShardMap "

@@ -96,7 +96,7 @@ def test_operations_are_authorized_as_in_the_table_of_roles(grants):
         for operation, reaches in (
             *(
                 (make(each), may("send", "queue", queue))
-                for each in ("StartRedrive", "PreviewRedrive", "RetryDeadLetter")
+                for each in ("StartRedrive", "PreviewRedrive", "RetryDeadLetter", "ChangeInBulk")
             ),
             (make("StartRedrive", undo=1), may("receive", "queue", queue)),
             *((each, changes) for each in (*on_topic, make("SetOwner", resource="subscription:a:s"))),

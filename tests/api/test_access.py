@@ -300,8 +300,8 @@ def _blank(kind: type[Any]) -> list[Any]:
     }
     if kind.__module__.endswith("shards.operations"):
         by_name = {"steps": 1 if kind.__name__ == "ListPart" else [], "query": msgspec.to_builtins(ListQueues())}
-    if kind.__module__.endswith("operations.bulk"):
-        by_name = {}
+    if kind.__module__.endswith(("operations.bulk", "operations.responses")):
+        by_name = {"response": None}
     if kind.__module__.endswith("push.commands"):
         by_name = {"settings": [b""], "state": "active"}
     if kind.__module__.endswith("key_record"):

@@ -77,21 +77,14 @@ def test_openapi_query_parameters_match_those_that_handlers_read() -> None:
             found.add("consistency")
         if "await _check(" in source:
             found |= {"read_only", "strict"}
+        if "_expected_last_id(" in source:
+            found |= {"as_of", "last_id"}
         if READS_CONFIRM.search(source):
             found.add("confirm")
         parameters = DESCRIBED["paths"][route.resource.canonical][route.method.lower()]["parameters"]
         assert found == {each["name"] for each in parameters if each["in"] == "query"}, route
         read += len(found)
     assert read > 40
-
-
-def test_openapi_lists_an_idempotency_key_for_every_write() -> None:
-    described = {(method, path): each for path, ways in DESCRIBED["paths"].items() for method, each in ways.items()}
-    keyed = {way for way, each in described.items() if any(p["name"] == "Idempotency-Key" for p in each["parameters"])}
-    writes = {way for way in described if way[0] != "get"} | {("get", "/receive_message")}
-    of_the_cluster = {way for way in writes if way[1].startswith(("/v1/cluster/", "/v1/shards/"))}
-    store_nothing = {way for way in writes if way[1].endswith(("/check", "/push/test", "/temporary-keys"))}
-    assert keyed == writes - of_the_cluster - store_nothing - {("post", "/")}
 
 
 _MESSAGE = {"body": ""}

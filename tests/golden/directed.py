@@ -43,6 +43,7 @@ from trimaran.storage.operations.push.queries import (
     ListPushTargets,
 )
 from trimaran.storage.operations.receive import DeactivateConsumer, Receive
+from trimaran.storage.operations.responses import StoredResponse, StoreResponse
 from trimaran.storage.operations.retries import FindRetries, RetryNow
 from trimaran.storage.operations.send import Send, SendKey
 from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack
@@ -280,6 +281,8 @@ def _bulk_changes() -> Writer:
     log.do(ChangeInBulk("q", steps, b"next", ["other"]), ChangeInBulk("q", steps, b""))
     log.do(ChangeInBulk("none", [], b""), ChangeInBulk("none", steps, b""))
     log.do(redrive.StartRedrive("q", selection="dead_letters", as_of_ms=START_MS))
+    for response in (None, StoredResponse(200, b"first"), StoredResponse(200, b"second"), None):
+        log.do(Keyed(b"k" * 16, b"f" * 16, StoreResponse(response)))
     return log
 
 

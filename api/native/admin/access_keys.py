@@ -405,6 +405,8 @@ ROUTES = Section.ACCESS.routes(
     Example(_KEY_PATH, status=204, is_run=False),
     Route("PUT", "/v1/keys/{key}/successor", name_successor, Right.ADMINISTER, SuccessorIn, {204: None}, [KEY]),
     Example(f"{_KEY_PATH}/successor", {"successor": "TRIQRSTUVWXYZ234567A"}, 204, is_run=False),
-    Route("POST", "/v1/cluster/signing-key", rotate_signing_key, Right.ADMINISTER, RotationIn, {200: RotationOut}),
+    Route(
+        "POST", "/v1/cluster/signing-key", rotate_signing_key, Right.ADMINISTER, RotationIn, {200: RotationOut}, [KEY]
+    ),
     Example("/v1/cluster/signing-key", {"drop_old": False}, 200, {"certificate_path": _CERTIFICATE}, is_run=False),
 )
