@@ -128,7 +128,8 @@ def has_rights(state: State, sponsor: Sponsor, needs: Sequence[Permit]) -> bool:
         record = state.get(keys.access_key(key_id) if copied is None else keys.key_copy_key(key_id))
         if record is not None and permits(_grants(bytes(record), is_copy=copied is not None), needs):
             return True
-    return False
+    # A data shard that has not received its first copy has no keys either, and cannot judge any.
+    return copied is None and next(iter(state.scan(keys.ACCESS, b"\x00")), None) is None
 
 
 @lru_cache(maxsize=ACCESS_KEYS_MAX)

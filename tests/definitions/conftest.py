@@ -14,7 +14,6 @@ from tests.api.declared_types import declared_types
 from tests.api.push_endpoint import pushing
 from trimaran.cli import main
 from trimaran.cli.main import _app, run
-from trimaran.cli.terminal import prompt
 
 __all__ = ["declared_types"]
 GATEWAY_LOG = re.compile(r"^\S*\d{4}-\d\d-\d\d .*\n", re.MULTILINE)
@@ -76,19 +75,6 @@ class Operator:
         monkeypatch.setattr(sys, "stdin", io.StringIO(f"{answer}\n"))
         for stream in (sys.stdin, sys.stdout, sys.stderr):
             monkeypatch.setattr(stream, "isatty", lambda: True)
-
-    def watch_in_terminal(self, monkeypatch, *, presses_ctrl_c):
-        """Give the command a terminal without input. Return the list of its waits for Ctrl-C."""
-        waits = []
-
-        def sleep(seconds):
-            waits.append(seconds)
-            if presses_ctrl_c:
-                raise KeyboardInterrupt
-
-        self.answer_in_terminal(monkeypatch, "")
-        monkeypatch.setattr(prompt, "time", SimpleNamespace(sleep=sleep))
-        return waits
 
     async def send(self, queue, count, **options):
         await self.http("POST", f"queues/{queue}/messages", {"messages": [{"body": "x", **options}] * count})

@@ -7,7 +7,9 @@ import pytest
 
 from tests.api.keys import basic, make_granted_key, make_key
 from tests.api.validated_requests import ask
+from tests.aws import callers
 from tests.console.visitor import Visitor
+from trimaran import AsyncClient
 from trimaran.api.native.admin import removed_rights
 from trimaran.api.native.overview import queue_table
 from trimaran.storage.operations.push.queries import GetPushTarget
@@ -15,6 +17,8 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import RIGHT_ENDED, Refused
 from trimaran.storage.queries import authorities
 from trimaran.storage.queries.answer import answer
+from trimaran.tasks import App
+from trimaran.tasks.schedules import sync_schedules
 
 ADMIN, TEAM, OTHER, SECRET = "TRIADMINADMINADMIN01", "TRITEAMTEAMTEAMTEA01", "TRIOTHEROTHEROTHER01", "secret"
 GRANTS = ("manager:billing-*,legacy", "subscriber:events", "producer:mails")
@@ -167,6 +171,39 @@ async def test_key_that_may_only_declare_adopts_what_it_has_the_rights_to_run(si
     ):
         assert (await call(site, OTHER, "PUT", path, body)).status == 200
     assert named(await site.run("keys", "revoke", TEAM)) == {NEWS, PUSH}
+
+
+async def test_worker_with_a_new_key_adopts_its_unchanged_schedule(site):
+    app = App()
+
+    @app.task(queue="billing-orders", name="remind", every=60)
+    def remind():
+        pass
+
+    make_granted_key(site.node, OTHER, SECRET, *GRANTS)
+    for key in (TEAM, OTHER):
+        async with AsyncClient(f"http://127.0.0.1:{site.node.port}", key=f"{key}:{SECRET}") as client:
+            await sync_schedules(app, client)
+    assert named(await site.run("keys", "revoke", TEAM)) == ALL
+    assert named(await site.run("keys", "revoke", OTHER)) == {"schedule:billing-orders-remind"}
+
+
+@pytest.mark.parametrize("protocol", ["sqs", "http"])
+async def test_sns_subscription_stops_with_its_key_until_another_subscribes_again(site, monkeypatch, protocol):
+    sns = callers.Caller(site.node, in_json=False, service="sns", sign=True)
+    topic = {"TopicArn": "arn:aws:sns:us-east-1:000000000000:events"}
+    endpoint = site.endpoint.url if protocol == "http" else "arn:aws:sqs:us-east-1:000000000000:legacy"
+    monkeypatch.setattr(callers, "SECRET", SECRET)
+    make_key(site.node, OTHER, SECRET, "manager")
+    monkeypatch.setattr(callers, "KEY_ID", OTHER)
+    await sns("Subscribe", **topic, Protocol=protocol, Endpoint=endpoint)
+    assert len(stopped := named(await site.run("keys", "revoke", OTHER))) == 1
+    monkeypatch.setattr(callers, "KEY_ID", ADMIN)
+    policy = '{"http": {"defaultHealthyRetryPolicy": {"numRetries": 1}}}'
+    await sns("SetTopicAttributes", **topic, AttributeName="DeliveryPolicy", AttributeValue=policy)
+    assert await reported(site) == stopped
+    await sns("Subscribe", **topic, Protocol=protocol, Endpoint=endpoint)
+    assert await reported(site) == set()
 
 
 async def test_changed_resource_runs_only_on_the_key_that_changed_it(site):

@@ -179,3 +179,12 @@ def test_read_only_roles_need_level_8(role: str) -> None:
         shard.do(making())
     assert old.do(making(OTHER, role)) == Refused(refusals.MALFORMED)
     assert isinstance(new.do(making(OTHER, role)), AccessKeyCreated)
+
+
+def test_revocation_that_keeps_the_last_key_survives_a_race() -> None:
+    shard = Shard()
+    first, second = "A" * 16, "B" * 16
+    for key_id in (first, second):
+        shard.do(CreateAccessKey(key_id, b"sealed", ["admin"], ["*"]))
+    outcomes = [shard.do(RevokeAccessKey(key_id, keeps_last_key=True)) for key_id in (first, second)]
+    assert outcomes == [Done(), Refused(refusals.LAST_ADMIN)]

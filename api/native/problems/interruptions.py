@@ -49,11 +49,12 @@ async def interruption_problems(request: web.Request) -> list[Finding]:
 async def _read_locally(router: ShardRouter) -> list[Interruption]:
     async def ask(shard: int, query: FindInterruptions) -> Outcome:
         try:
-            return (await router.read_local_in(shard, query, timeout_ms=SIDE_TIMEOUT_MS)).outcome
+            outcome: Outcome = (await router.read_local_in(shard, query, timeout_ms=SIDE_TIMEOUT_MS)).outcome
         except ClusterError:
             if not shard:
                 raise
             return Interruptions([])  # a data shard that does not respond has a finding of its own
+        return outcome
 
     return [each for shard in router.shards_with_authorities for each in await read_interruptions(partial(ask, shard))]
 

@@ -54,7 +54,7 @@ async def manage_and_monitor(life: Life) -> None:
     await site.run("trimaran queues delete orders --yes")
 
 
-@procedure(weight=0.5)
+@procedure(weight=0.5, applies=lambda life: life.site.is_upgraded)
 async def replace_keys(life: Life) -> None:
     """A rotation and a deployment with a new key stop nothing. A revocation without either does."""
     site, name = life.site, f"rotated{life.rng.getrandbits(32)}"

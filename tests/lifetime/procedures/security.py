@@ -96,7 +96,9 @@ async def reset_admin_key(life: Life) -> None:
     site, lost = life.site, life.site.key
     async with life.traffic.paused():  # idempotency keys are scoped to the access key
         site.use_key(created_key(await site.run(RESET_ADMIN_KEY, on=life.rng.choice(site.members))))
-        await site.run(f"trimaran keys list\ntrimaran keys revoke {lost.partition(':')[0]}")
+        lost_id, new_id = (key.partition(":")[0] for key in (lost, site.key))
+        successor = f" --successor {new_id}" if site.is_upgraded else ""
+        await site.run(f"trimaran keys list\ntrimaran keys revoke {lost_id}{successor}")
 
 
 @procedure(weight=0.5)

@@ -3,32 +3,18 @@
 from __future__ import annotations
 
 import sys
-import time
 from typing import Annotated
 
 from cyclopts import Parameter
 
-from trimaran.cli.terminal.output import CommandError, UsageError, print_stderr
-
-CANCEL_WAIT_S = 5
+from trimaran.cli.terminal.output import CommandError, UsageError
 
 Yes = Annotated[bool, Parameter(name="--yes", help="Do not ask for confirmation.")]
-SkipWait = Annotated[bool, Parameter(name="--yes", help="Do not wait five seconds for Ctrl-C in a terminal.")]
 
 
 def is_interactive() -> bool:
     """Whether standard input, standard output and standard error are all terminals."""
     return all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr))
-
-
-def wait_for_cancel(consequence: str, *, yes: bool) -> None:
-    """In a terminal, print the consequence and wait a few seconds for Ctrl-C, unless `yes` is set.
-
-    Unlike the question of `confirm`, the wait cannot block a script that runs in a terminal.
-    """
-    if not yes and sys.stderr and sys.stderr.isatty():
-        print_stderr(f"{consequence} Continuing in {CANCEL_WAIT_S} seconds. Ctrl-C cancels, and --yes skips the wait.")
-        time.sleep(CANCEL_WAIT_S)
 
 
 def confirm(consequence: str, *, yes: bool) -> None:
