@@ -70,7 +70,7 @@ async def replace_keys(life: Life) -> None:
         return key.partition(":")[0]
 
     async def revoke(key_id: str, *, stops: bool) -> None:
-        output = await site.run(f"trimaran keys revoke {key_id} 2>&1\ntrimaran publish {name} {key_id}")
+        output = await site.run(f"trimaran keys revoke {key_id} 2>&1\ntrimaran topics publish {name} {key_id}")
         has_arrived = key_id in await site.run(f"trimaran message list {name} --json")
         if (output.count("is stopped"), has_arrived) != (2 if stops else 0, not stops):
             raise Violation(f"a revocation has stopped the wrong resources: {output}")
