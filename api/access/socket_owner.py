@@ -52,7 +52,8 @@ def _find_owner(source: tuple[str, int], destination: tuple[str, int], _inode: i
 
 def _look_up(source: tuple[str, int], destination: tuple[str, int]) -> tuple[int, int]:
     """Return the user id and the inode of a socket. Raises `OSError` if the kernel does not report it."""
-    first, second = _unmapped(source[0]), _unmapped(destination[0])
+    first = _unmapped(source[0])
+    second = _unmapped(destination[0])
     family = socket.AF_INET if first.version == 4 else socket.AF_INET6
     ports = struct.pack("!HH", source[1], destination[1])
     head = _REQUEST.size, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, family, socket.IPPROTO_TCP, 0xFFFFFFFF
