@@ -220,3 +220,13 @@ def test_dashboard_rates_cover_all_queues_and_its_oldest_is_no_dead_letter(tmp_p
     }
     sent, oldest = query_of(OVERVIEW, "Sent / s"), query_of(OVERVIEW, "Oldest")
     evaluate(tmp_path, series, [(sent, "9m", 10), (sent, "12m", 1), (sent, "20m", 10), (oldest, "9m", 7)])
+
+
+def test_dashboard_export_stops_missing_a_removed_namespace(tmp_path: Path) -> None:
+    export = ["dashboards", "export", str(tmp_path), "--removed-namespace"]
+    assert run([*export, 'a"}']) == 2
+    assert run([*export, "staging"]) == 0
+    rule = yaml.safe_load((tmp_path / "trimaran-alerts.yml").read_text())["groups"][0]["rules"][0]
+    remembered = re.findall(r"max_over_time\((.*?)\)", rule["expr"])
+    assert remembered
+    assert all('namespace!="staging"' in each for each in remembered)
