@@ -41,7 +41,7 @@ class RestartCheck:
         self._invocation = invocation
         self._file = Path(invocation.file) if invocation.file else None
         self._credential = self._find_credential()
-        self._checked = {
+        self._checked: dict[Path, _FileState] = {
             path: state
             for path, state in _states(self._watched(config)).items()
             # A node's first start writes its identity file.

@@ -7,8 +7,8 @@ from functools import partial
 
 from aiohttp import web
 
-from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.key_cache import KEYS
+from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.api.gateway.submit import continue_local_read
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import Queues
@@ -50,7 +50,8 @@ async def _coverage(request: web.Request, pattern: str) -> Callable[[str], bool]
     if not is_for_key(pattern):
         return partial(matches, pattern)
     key_set = await request.config_dict[KEYS].current(local=True)
-    return partial(request[GRANT]._replace(key=key_set.keys.get(pattern)).may, Right.LOOK)
+    record = key_set.keys.get(pattern)
+    return partial(Grant(None if record is None else AccessKey(record.id, "", record.grants)).may, Right.LOOK)
 
 
 async def _average_message_bytes(queues: Queues, is_covered: Callable[[str], bool]) -> int | None:
