@@ -65,7 +65,7 @@ async def test_queue_list_reports_truncation(trimaran: Trimaran) -> None:
     await trimaran("queues", "create", "q")
     for _ in range(3):
         await trimaran("send", "q", "x")
-    assert "--after 2" in (await trimaran("message", "list", "q", "--max", "2"))[1]
+    assert "--after 2" in (await trimaran("message", "list", "q", "--max", "2"))[2]
 
 
 @pytest.mark.parametrize(

@@ -282,7 +282,7 @@ def _bulk_changes() -> Writer:
     log.do(ChangeInBulk("none", [], b""), ChangeInBulk("none", steps, b""))
     log.do(redrive.StartRedrive("q", selection="dead_letters", as_of_ms=START_MS))
     for response in (None, StoredResponse(200, b"first"), StoredResponse(200, b"second"), None):
-        log.do(Keyed(b"k" * 16, b"f" * 16, StoreResponse(response)))
+        log.do(Keyed(b"k" * 16, b"f" * 16, StoreResponse(response)), StoreResponse(response))
     return log
 
 
