@@ -6,6 +6,7 @@ Another team's resource is one that the caller's access key may not manage, or t
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from typing import cast
 
 from aiohttp import web
 from msgspec.structs import asdict
@@ -24,6 +25,7 @@ from trimaran.storage.operations.owners import ListOwners
 from trimaran.storage.operations.push.queries import GetPushTarget
 from trimaran.storage.operations.queues import GetQueue, ListQueues
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.shards.operations import Listing, ListPart
 from trimaran.storage.operations.topics import ListSubscriptions, SubscriptionInfo
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import TOPICS
@@ -121,7 +123,9 @@ async def _read_shard(request: web.Request, name: str, query: Returns[OutcomeT])
     """Run a query in the shard of `name`, which also has all resources that refer to it, whatever the key may see."""
     router = router_of(request)
     timeout_ms = request.config_dict[SETTINGS].request_timeout_ms
-    outcome = (await router.submit_to(router.routes.shard_of(name), query, timeout_ms=timeout_ms)).outcome
+    shard = router.routes.shard_of(name)
+    part = ListPart(len(router.shard_map.steps), cast("Listing", query), shard)
+    outcome: OutcomeT | Refused = (await router.submit_to(shard, part, timeout_ms=timeout_ms)).outcome
     if isinstance(outcome, Refused):
         raise refused(outcome)
     return outcome
