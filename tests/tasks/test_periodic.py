@@ -84,15 +84,13 @@ def test_notebook_cell_redefines_its_task_and_schedule():
 
 async def test_paused_schedule_stays_paused_and_is_written_only_if_it_differs(monkeypatch):
     async with InMemoryCluster() as client:
-        request, methods = client.nodes.request, []
-        monkeypatch.setattr(
-            client.nodes, "request", lambda *args, **kw: methods.append(args[0]) or request(*args, **kw)
-        )
+        request, calls = client.nodes.request, []
+        monkeypatch.setattr(client.nodes, "request", lambda *args, **kw: calls.append(args[:2]) or request(*args, **kw))
         schedule = client.schedule("tasks-bills")
         await sync_schedules(app_with("bills", cron="0 3 * * *", time_zone="europe/berlin"), client)
         await schedule.pause()
         await sync_schedules(app_with("bills", cron="0 3 * * *", time_zone="europe/berlin"), client)
-        assert methods.count("PUT") == 1
+        assert calls.count(("PUT", "/v1/schedules/tasks-bills")) == 1
         await sync_schedules(app_with("bills", every=60), client)
         info = await schedule.info()
         assert (info["paused"], info["every_ms"]) == (True, 60_000)
