@@ -7,6 +7,7 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.submit import router_of, submit, submitter_of
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import invalid
@@ -31,7 +32,7 @@ async def adopt(request: web.Request) -> web.Response:
     if not operation.is_valid:
         remedy = "Write subscription:TOPIC:NAME, schedule:NAME or push:QUEUE."
         raise invalid("resource", "this does not identify a resource that runs on a key", remedy)
-    if router_of(request).level_for(operation.resource_names[0]) < AUTHORITIES_LEVEL:
+    if request[GRANT].key is None or router_of(request).level_for(operation.resource_names[0]) < AUTHORITIES_LEVEL:
         submitter_of(request).authorize(operation)
         return respond(request, AdoptionOut(operation.resource, changed=False))
     return respond(request, AdoptionOut(operation.resource, (await submit(request, operation)).outcome.changed))

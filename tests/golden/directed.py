@@ -989,6 +989,8 @@ def _authorities() -> Writer:
     log.do(queues.PurgeQueue("q"), publish(), queues.DeleteQueue("q"))
     log.do(queues.PutQueue("q", QueueSettings(), actor=stranger), publish())
     log.do(access_keys.RevokeAccessKey(new), access_keys.RevokeAccessKey(admin, keeps_last_key=True))
+    log.do(push.PutPushTarget("q", PushSettings(b"sealed"), 0, actor=team))
+    log.do(Receive("q", 1, 1000, 1, push_version=log.push_version("q")))
     log.do(CopyKeyRights(5, {"D" * 16: grants}, {old: "D" * 16}), CopyKeyRights(4, {}, {}), publish())
     return log
 
