@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 from aiohttp import web
 from msgspec import UNSET, UnsetType
@@ -20,6 +20,7 @@ from trimaran.api.http.request import SETTINGS, integer, queue_name, read, respo
 from trimaran.api.native.confirmation import CONFIRM
 from trimaran.api.native.deletions import check_push_target_deletion
 from trimaran.api.native.owners import OWNER, is_from_program
+from trimaran.api.native.problems.interruptions import stopped_resources
 from trimaran.api.native.push_formats import (
     PushTargetIn,
     PushTargetOut,
@@ -108,14 +109,15 @@ def earlier_secrets(old: Endpoint, secret: str, overlap_ms: int) -> list[tuple[s
 async def get_push_target(request: web.Request) -> web.Response:
     """Get a queue's push target and its health."""
     (found, _), headers = await query(request, GetPushTarget(queue_name(request)))
-    return respond(request, _shown(request, found.target), headers=headers)
+    return respond(request, _shown(request, found.target, await stopped_resources(request)), headers=headers)
 
 
 async def list_push_targets(request: web.Request) -> web.Response:
     """List push targets by the name of their queue. Only managers see their URLs."""
     limit = integer(request, "limit", 250, 1, BATCH_MESSAGES_MAX)
     (page, _), headers = await query(request, ListPushTargets(request.query.get("after", ""), limit))
-    targets = [_shown(request, each.target) for each in page.targets]
+    stopped = await stopped_resources(request)
+    targets = [_shown(request, each.target, stopped) for each in page.targets]
     return respond(request, PushTargetsOut(targets), headers=headers)
 
 
@@ -153,10 +155,12 @@ async def test_push_target(request: web.Request) -> web.Response:
     )
 
 
-def _shown(request: web.Request, target: PushTarget) -> PushTargetOut:
+def _shown(request: web.Request, target: PushTarget, stopped: Container[str] = ()) -> PushTargetOut:
     shown = target_out(target, endpoint := _open(request, target))
     if endpoint and not request[GRANT].may(Right.MANAGE, target.queue):
         shown.url = MASK
+    if f"push:{target.queue}" in stopped:
+        shown.state = "stopped"
     if not request.config_dict[SETTINGS].push_allow:  # without a pusher, the stored health never changes
         shown.reason = "push is off on this node, which was started without --push-allow"
     return shown

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -83,10 +83,11 @@ class PushTargetOut(msgspec.Struct, kw_only=True):
     header_names: list[str]
     format: Annotated[str, describe(enum=["body", "message", "sns"])]
     state: Annotated[
-        TargetState,
+        Literal[TargetState, "stopped"],
         describe(
             "throttled: the endpoint has sent Retry-After. failing: five requests in a row have failed. probing: the "
-            "endpoint seems to be down, and gets requests at a low rate. disabled: it has responded 410."
+            "endpoint seems to be down, and gets requests at a low rate. disabled: it has responded 410. stopped: "
+            "its access key has lost a right."
         ),
     ]
     reason: (

@@ -11,7 +11,7 @@ class PushTargetOut(TypedDict):
     concurrency: int
     header_names: list[str]
     format: str
-    state: Literal["active", "disabled", "failing", "probing", "throttled"]
+    state: Literal["active", "disabled", "failing", "probing", "stopped", "throttled"]
     reason: NotRequired[str]
     slowed: NotRequired[bool]
     since: NotRequired[str]

@@ -290,3 +290,22 @@ async def test_console_names_what_an_edit_or_a_revocation_has_stopped(site):
     page = await visitor.send(f"/access/{TEAM}", form)
     assert ("Key saved" in page.text, named(page.text)) == (True, {BILLING})
     assert named((await visitor.send("/access", {"do": "revoke", "id": TEAM})).text) == ALL
+
+
+async def test_stopped_schedule_is_reported_once(site):
+    await site.run("keys", "revoke", TEAM)
+    assert await running(site) == set()
+    problems = (await call(site, ADMIN, "GET", "problems"))["problems"]
+    assert [each["code"] for each in problems if "billing-remind" in each["what"]] == ["resource-stopped"]
+
+
+async def test_stopped_push_target_says_so_until_it_is_resumed(site):
+    async def states():
+        [listed] = (await call(site, ADMIN, "GET", "push-targets"))["push_targets"]
+        return {listed["state"], (await call(site, ADMIN, "GET", "queues/legacy/push"))["state"]}
+
+    assert await states() == {"active"}
+    await site.run("keys", "revoke", TEAM)
+    assert await states() == {"stopped"}
+    await site.run("push", "resume", "legacy")
+    assert (await states(), await running(site)) == ({"active"}, {PUSH})

@@ -40,10 +40,18 @@ async def read_interruptions(ask: Callable[[FindInterruptions], Awaitable[Outcom
 
 async def interruption_problems(request: web.Request) -> list[Finding]:
     """Return the findings that the request's key may see, as recently read from this node. Raises `ClusterError`."""
-    router = router_of(request)
-    found = await request.config_dict[INTERRUPTIONS].get(partial(_read_locally, router))
+    found = await _recent(request)
     may = request[GRANT].may
     return [describe(each) for each in found if may(Right.LOOK, name_of(each.resource), kind_of(each.resource))]
+
+
+async def stopped_resources(request: web.Request) -> set[str]:
+    """Return the identifiers of the stopped resources, as recently read from this node. Raises `ClusterError`."""
+    return {each.resource for each in await _recent(request) if each.cause != "missed"}
+
+
+async def _recent(request: web.Request) -> list[Interruption]:
+    return await request.config_dict[INTERRUPTIONS].get(partial(_read_locally, router_of(request)))
 
 
 async def _read_locally(router: ShardRouter) -> list[Interruption]:

@@ -26,7 +26,7 @@ from trimaran.api.native.overview.queue_table import TABLES, Cached
 from trimaran.api.native.problems import descriptions
 from trimaran.cluster.diagnosis.problems import Finding, finding
 from trimaran.storage.operations.queues import QueueInfo
-from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.refusals import RIGHT_ENDED, Refused
 from trimaran.storage.operations.stuck import (
     FailingSchedule,
     FindFailingSchedules,
@@ -251,7 +251,8 @@ async def _read_all(request: web.Request, now_ms: int) -> StuckWork:
         page = (await continue_local_read(request, FindFailingSchedules(after))).outcome
         if isinstance(page, Refused):
             break
-        stuck.schedules += page.schedules
+        # A stopped schedule has the problem `resource-stopped`, which has another remedy.
+        stuck.schedules += [each for each in page.schedules if each.cause != RIGHT_ENDED]
         after = page.after
     return stuck
 
