@@ -58,6 +58,16 @@ def test_may_stop_refuses_until_a_broken_file_is_corrected(check, tmp_path, name
     assert check.notices() == []
 
 
+def test_failure_ends_as_soon_as_a_key_file_is_corrected(check, tmp_path):
+    key = tmp_path / "run/storage.key"
+    good = key.read_text()
+    key.write_text("broken")
+    (tmp_path / "node.toml").write_text('node = "n1"')
+    assert check.notices()
+    key.write_text(good)
+    assert check.notices() == []
+
+
 def test_restart_check_needs_a_new_port_to_be_free(check, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         settings = f'http = "127.0.0.1:{taken.getsockname()[1]}"'

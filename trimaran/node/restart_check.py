@@ -49,6 +49,8 @@ class RestartCheck:
         }
         """The files as the last check saw them. The start was the first check."""
         self._checked_s = time.monotonic()
+        self._checked_keys: dict[Path, _FileState] = {}
+        """The key files as the last check saw them. A change repeats only a check that has failed."""
         self._error = ""
 
     def notices(self) -> list[Notice]:
@@ -59,11 +61,14 @@ class RestartCheck:
         with suppress(ConfigError):  # the check reports it
             config = load(self._invocation.flags, os.environ, self._file)
         states = _states(self._watched(config))
-        if states != self._checked or (self._error and time.monotonic() - self._checked_s >= REPEAT_S):
+        keys = _states(self._key_files())
+        may_be_corrected = keys != self._checked_keys or time.monotonic() - self._checked_s >= REPEAT_S
+        if states != self._checked or (self._error and may_be_corrected):
             # Without a free descriptor or the memory for a process, the verdict stays, and the next call tries again.
             with suppress(OSError):
                 self._error = self._check(config)
                 self._checked = states
+                self._checked_keys = keys
                 self._checked_s = time.monotonic()
         node = self._config.node
         what = f"{node} would not start again: {self._error}"
@@ -81,8 +86,11 @@ class RestartCheck:
     def _watched(self, config: Config) -> list[Path]:
         named = (getattr(config, name) for name in FIELDS if name != "data")
         files = [self._file, self._credential, self._config.data / identity.FILE, *named]
-        in_use = [getattr(self._config, name) for name in _KEY_FILES]
+        in_use = self._key_files()
         return [each for each in files if isinstance(each, Path) and each not in in_use]
+
+    def _key_files(self) -> list[Path]:
+        return [path for name in _KEY_FILES if isinstance(path := getattr(self._config, name), Path)]
 
     def _check(self, config: Config) -> str:
         """Return why the node would not start, or an empty string."""
