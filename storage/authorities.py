@@ -152,3 +152,14 @@ def lineage(state: State, key_id: str) -> Iterator[str]:
         yield key_id
         seen.add(key_id)
         key_id = (state.get(keys.successor_key(key_id)) or b"").decode()
+
+
+def all_grants(state: State) -> dict[str, tuple[KeyGrant, ...]]:
+    """Return the grants of each access key."""
+    found = (records.decode_extended_access_key(record) for _, record in state.scan(keys.ACCESS, b"\x00"))
+    return {key.id: key.grants for key in found}
+
+
+def successors(state: State) -> dict[str, str]:
+    """Return the successor of each key that has one."""
+    return {key[len(keys.SUCCESSORS) :].decode(): value.decode() for key, value in state.scan(keys.SUCCESSORS)}

@@ -143,3 +143,9 @@ def find_push_target(state: State, queue: str) -> PushTarget | None:
     """Read the push target of a queue, if it has one."""
     found = state.get(keys.push_target_key(queue))
     return None if found is None else decode_push_target(found)
+
+
+def find_schedule(state: State, name: str) -> records.Schedule | None:
+    """Find a schedule by its name."""
+    record = state.get(keys.schedule_key(name))
+    return None if record is None else records.decode_schedule(record)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import ipaddress
 import os
@@ -85,10 +86,13 @@ def _is_local_peer(request: web.Request) -> bool:
     This also keeps out a service mesh's sidecar, which may connect from 127.0.0.1 and add no header. Root is allowed
     because `kubectl port-forward` connects through the container runtime, which runs as root.
     """
-    if not _is_local_address(request.remote or ""):
-        return False
+    return _is_local_address(request.remote or "") and is_own_user(request.transport)
+
+
+def is_own_user(transport: asyncio.BaseTransport | None) -> bool:
+    """Whether the node's user or root has opened a loopback connection."""
     # Only Linux names a peer's user. Other systems run no node, except the one in memory of `trimaran.testing`.
-    return sys.platform != "linux" or peer_uid(request.transport) in (0, os.geteuid())
+    return sys.platform != "linux" or peer_uid(transport) in (0, os.geteuid())
 
 
 def _has(request: web.Request, names: tuple[istr, ...]) -> bool:

@@ -39,6 +39,7 @@ from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import ClientOperation, Keyed, Operation, OutcomeT
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.responses import StoreResponse
 from trimaran.storage.operations.schedules import PutSchedule
 from trimaran.storage.operations.send import Send, SendKey
 from trimaran.storage.operations.settle import Extend
@@ -46,6 +47,7 @@ from trimaran.storage.operations.topics import PutSubscription
 from trimaran.storage.operations.waiting import wait_ms_of, with_wait
 from trimaran.storage.records.authorities import Actor
 from trimaran.storage.rights import Need, Right
+from trimaran.storage.work.replaced import REPLACING
 
 _KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
 _WITH_ACTOR = frozenset(each for each in get_args(ClientOperation) if "actor" in each.__struct_fields__)
@@ -124,9 +126,11 @@ class Submitter:
     async def _adopt(self, reservation: Reservation, put: Operation) -> None:
         """Let a resource that the client has only declared run on its key too, if the key has the rights for that."""
         if isinstance(put, PutSubscription):
-            resource, needs = f"subscription:{put.topic}:{put.name}", put.required_rights()
+            resource = f"subscription:{put.topic}:{put.name}"
+            needs = put.required_rights()
         elif isinstance(put, PutSchedule):
-            resource, needs = f"schedule:{put.schedule}", [put.right_to_send]
+            resource = f"schedule:{put.schedule}"
+            needs = [put.right_to_send]
         else:
             return
         adopt = self._with_actor(Adopt(resource))
@@ -258,7 +262,8 @@ class Submitter:
             lost = self._keys.lost_right(grant, plain)
             ended = (self._keys.has_key(grant.key.id) and self._errors.expired) or self._errors.revoked
             raise self._errors.forbidden(*lost) if lost else ended()
-        if len(reply.block) > UNCOUNTED_BYTES:
+        # The records that a command has replaced are not sent to the client, and the command has taken effect.
+        if len(reply.block) > UNCOUNTED_BYTES and type(plain) not in REPLACING:
             reserve_for_reply(reservation, reply, client, operation)
         return reply
 
@@ -295,3 +300,8 @@ def _with_stable_token(operation: Operation, name: bytes) -> Operation:
         return operation
     digest = hashlib.blake2b(name, digest_size=8, person=b"lease-token").digest()
     return msgspec.structs.replace(operation, token=int.from_bytes(digest) >> 1 | 1)
+
+
+def keyed_for(grant: Grant, key: IdempotencyKey, command: StoreResponse) -> Keyed:
+    """Put a command that the gateway submits on its own authority under a client's idempotency key."""
+    return Keyed(*key.digests(command, grant.principal), command, grant.owner)

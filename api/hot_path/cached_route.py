@@ -17,7 +17,7 @@ from multidict import CIMultiDict, CIMultiDictProxy, istr
 
 from trimaran.api.access import sigv4
 from trimaran.api.access.authentication import GRANT, SERVICE
-from trimaran.api.access.checks import http_request
+from trimaran.api.access.checks import http_request, is_local
 from trimaran.api.gateway.batcher import Part
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.encoder import ChunkedJson
@@ -57,6 +57,8 @@ class CachedRoute(ABC):
         # Drop the headers: a response does not need them, and a hundred short ones would take 25 KiB.
         self.message = request._message._replace(headers=CIMultiDictProxy(Headers()), raw_headers=())
         self.grant = request[GRANT]
+        self.needs_own_user = self.grant.key is None and is_local(request)
+        """Whether the request was served because of its connection's user. Other users have the same address."""
         self.app = request.app
         self.client = request.app[CLIENT]
         names = [prefix.partition(":")[0].lower() for prefix in prefixes]

@@ -15,6 +15,7 @@ from aiohttp.http_writer import StreamWriter
 from aiohttp.streams import EMPTY_PAYLOAD
 
 from trimaran.api.access.authentication import GRANT
+from trimaran.api.access.checks import is_own_user
 from trimaran.api.aws.protocols import new_request_id
 from trimaran.api.gateway.batcher import Batcher, Part
 from trimaran.api.hot_path import native, sqs
@@ -59,6 +60,7 @@ class HotConnection(Connection):
     __slots__ = (
         *("_batcher", "_body_timer", "_hot_task", "_is_parser_idle", "_last_data", "_pending_data", "_route_cache"),
         *("_content", "_held_head", "_is_hot", "_layout", "_route", "_started_s", "_values", "grant"),
+        "_is_own_user",
     )
 
     def __init__(self, server: GuardedServer, route_cache: RouteCache, batcher: Batcher, **options: Any) -> None:
@@ -78,6 +80,8 @@ class HotConnection(Connection):
         itself becomes idle one event-loop iteration later, and by then a fast client has sent its next request.
         """
         self._is_hot = False
+        self._is_own_user = False
+        """Whether a check has found that the node's user or root has opened the connection."""
         self._layout: Layout | None = None
         self._hot_task: asyncio.Task[None] | None = None
         self._body_timer: asyncio.TimerHandle | None = None
@@ -91,7 +95,7 @@ class HotConnection(Connection):
         held = b"" if self._body_timer is None else self._take_pending()
         may_bypass = self._is_parser_idle and not (self.writing_paused or self._close or self._force_close)
         known = may_bypass and (self._held_head if held else self._route_cache.find(self._remote, data, self._layout))
-        if known and known[0].is_current():
+        if known and known[0].is_current() and (self._is_own_user or self._may_use(known[0])):
             route, values, head_bytes = known
             body = (held + data)[head_bytes:]
             text = values[route.length_at]
@@ -108,6 +112,12 @@ class HotConnection(Connection):
         if held:  # separately, because aiohttp discards a valid request if the same read also has malformed data
             self._parse(held)
         self._parse(data)
+
+    def _may_use(self, route: CachedRoute) -> bool:
+        if not route.needs_own_user:
+            return True
+        self._is_own_user = is_own_user(self.transport)
+        return self._is_own_user
 
     def _take_pending(self) -> bytes:
         if self._body_timer is not None:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from trimaran.api.access.audit import note_no_change
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.submit import router_of
+from trimaran.api.gateway.submitter import keyed_for
 from trimaran.api.http.idempotency import read_request_key
 from trimaran.api.http.problem import SERVER, refused
 from trimaran.api.http.request import MSGPACK, SETTINGS, respond
@@ -48,8 +49,7 @@ def with_stored_response(route: DocumentedRoute) -> DocumentedRoute:
         grant = request[GRANT]
         if key is None or grant.error is not None or router_of(request).level_for("") < STORED_RESPONSES_LEVEL:
             return await route.handler(request)
-        read = StoreResponse(None)
-        keyed = Keyed(*replace(key, piece=_PIECE).digests(read, grant.principal), read, grant.owner)
+        keyed = keyed_for(grant, replace(key, piece=_PIECE), StoreResponse(None))
         if (stored := await _find(request, keyed)) is not None:
             note_no_change(request)
             return _repeated(request, stored)

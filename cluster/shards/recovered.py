@@ -1,7 +1,7 @@
 """Brings the map into line with a data shard that was recovered by force (`cluster.replica.recovery`).
 
 Such a shard has dropped its other replicas from its membership. Once the map drops them too, gateways no longer connect
-to them, and their nodes set them aside (`cluster.replica.shards.set_aside`).
+to them, and their nodes set them aside (`trimaran.node.set_aside`).
 """
 
 from __future__ import annotations

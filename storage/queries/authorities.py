@@ -24,18 +24,10 @@ _FLOWS = (keys.PUSH_TARGETS, keys.SUBSCRIPTIONS, keys.SCHEDULES)
 
 def answer(state: State, query: AuthorityQuery) -> KeyRights | Interruptions:
     """Answer a query."""
-    return key_rights(state) if isinstance(query, GetKeyRights) else _interruptions(state, query.after)
-
-
-def key_rights(state: State) -> KeyRights:
-    """Return the grants and successors of the access keys."""
-    found = access_keys.answer(state)
-    return KeyRights(found.changed_index, {key.id: key.grants for key in found.keys}, successors(state))
-
-
-def successors(state: State) -> dict[str, str]:
-    """Return the successor of each key that has one."""
-    return {key[len(keys.SUCCESSORS) :].decode(): value.decode() for key, value in state.scan(keys.SUCCESSORS)}
+    if isinstance(query, GetKeyRights):
+        changed_index = access_keys.access_changed_index(state)
+        return KeyRights(changed_index, authorities.all_grants(state), authorities.successors(state))
+    return _interruptions(state, query.after)
 
 
 def _interruptions(state: State, after: bytes) -> Interruptions:

@@ -7,6 +7,7 @@ from collections.abc import Container, Iterator
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import RECEIVE_BYTES_MAX
+from trimaran.storage.lookup import find_schedule
 from trimaran.storage.operations.refusals import SCHEDULE_NOT_FOUND, Refused
 from trimaran.storage.operations.schedules import GetSchedule, ListSchedules, ScheduleInfo, ScheduleList
 from trimaran.storage.placement import listed
@@ -21,12 +22,6 @@ def answer(state: State, query: GetSchedule | ListSchedules) -> ScheduleInfo | S
         return _list(state, query)
     schedule = find_schedule(state, query.schedule)
     return Refused(SCHEDULE_NOT_FOUND) if schedule is None else ScheduleInfo(schedule)
-
-
-def find_schedule(state: State, name: str) -> Schedule | None:
-    """Find a schedule by its name."""
-    record = state.get(keys.schedule_key(name))
-    return None if record is None else records.decode_schedule(record)
 
 
 def next_alarm_ms(state: State) -> int | None:

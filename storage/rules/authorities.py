@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from trimaran.storage import authorities, keys, records
-from trimaran.storage.lookup import find_push_target
+from trimaran.storage.lookup import find_push_target, find_schedule
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.authorities import Adopt, Adopted, CopyKeyRights, NameSuccessor
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.queries.authorities import key_rights, successors
-from trimaran.storage.queries.schedules import find_schedule
 from trimaran.storage.records.authorities import decode_authority, decode_sponsor
 from trimaran.storage.rules.access_keys import touch
 from trimaran.storage.rules.topics import find_subscription
@@ -56,7 +54,7 @@ def _name_successor(work: UnitOfWork, operation: NameSuccessor) -> Done | Refuse
         return Refused(refusals.ACCESS_KEY_NOT_FOUND)
     state.put(keys.successor_key(operation.id), operation.successor.encode())
     # Skip the revoked keys in each chain, so that its length does not grow with the number of rotations.
-    for key_id, successor in successors(state).items():
+    for key_id, successor in authorities.successors(state).items():
         living = (each for each in authorities.lineage(state, successor) if state.get(keys.access_key(each)))
         if (first := next(living, successor)) != successor:
             state.put(keys.successor_key(key_id), first.encode())
@@ -88,5 +86,5 @@ def keep_key_rights(work: UnitOfWork) -> None:
     sponsors = [each for _, record in state.scan(keys.AUTHORITIES) for each in decode_authority(record).sponsors]
     sponsors += [decode_sponsor(record) for _, record in state.scan(keys.CREATORS)]
     if sponsors:
-        rights = key_rights(state)
-        _copy(work, CopyKeyRights(max(each.version for each in sponsors), rights.grants, rights.successors))
+        version = max(each.version for each in sponsors)
+        _copy(work, CopyKeyRights(version, authorities.all_grants(state), authorities.successors(state)))

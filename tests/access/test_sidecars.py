@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.api.keys import keyed_gateway
+from tests.api.validated_requests import ask
 from trimaran.api.access.socket_owner import peer_uid
 
 CONSUL_UID = 5995
@@ -55,6 +56,27 @@ async def test_sidecar_on_127_0_0_1_is_refused_by_its_user(monkeypatch):
         assert not await is_served(node, uid=CONSUL_UID)
         assert await is_served(node, uid=7700), "kubectl exec"
         assert await is_served(node, uid=0), "kubectl port-forward"
+
+
+@as_root
+async def test_another_user_cannot_repeat_a_request_that_the_node_has_served(monkeypatch):
+    """The hot path remembers the heads of served requests, across connections."""
+    monkeypatch.setattr(os, "geteuid", lambda: 7700)
+    head = b"POST /v1/queues/q/messages HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+    send = head + b'Content-Length: 13\r\n\r\n{"body": "a"}'
+
+    async def status(uid):
+        caller = socket_of(uid)
+        caller.connect(("127.0.0.1", node.port))
+        reader, writer = await asyncio.open_connection(sock=caller)
+        writer.write(send)
+        line = await reader.readline()
+        writer.close()
+        return int(line.split()[1])
+
+    async with keyed_gateway() as node:
+        await ask(node, "PUT", "/v1/queues/q", {})
+        assert [await status(uid) for uid in (7700, 7700, CONSUL_UID, 0)] == [201, 201, 401, 201]
 
 
 @asynccontextmanager

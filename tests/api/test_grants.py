@@ -108,7 +108,8 @@ async def test_grant_on_another_name_changes_no_route_and_no_page(node: Gateway,
         single_status, single_text = single[request]
         assert status < 500, request
         assert (BODY in text) == (BODY in single_text), request
-        if "mails" in request and not request.startswith("PUT /v1/owners"):  # this route first validates its body
+        # These two routes first validate the request.
+        if "mails" in request and not request.startswith(("PUT /v1/owners", "PUT /v1/adoptions")):
             assert status == single_status, request
             assert offers(text) == offers(single_text), request
         elif request.startswith("GET /v1/search"):

@@ -79,6 +79,8 @@ def test_openapi_query_parameters_match_those_that_handlers_read() -> None:
             found |= {"read_only", "strict"}
         if "_expected_last_id(" in source:
             found |= {"as_of", "last_id"}
+        if "_read_filter(" in source:
+            found |= {"contains", "key", "action", "resource", "outcome", "since", "until"}
         if READS_CONFIRM.search(source):
             found.add("confirm")
         parameters = DESCRIBED["paths"][route.resource.canonical][route.method.lower()]["parameters"]

@@ -13,11 +13,12 @@ from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.dates import Calendar, read_calendar
 from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.lookup import find_schedule
 from trimaran.storage.operations.entry import encode_entry, encode_item
 from trimaran.storage.operations.schedules import PutSchedule
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.options import Plan
-from trimaran.storage.queries.schedules import due_schedules, find_schedule
+from trimaran.storage.queries.schedules import due_schedules
 from trimaran.storage.rules import schedules
 
 HOUR_MS = 3_600_000

@@ -86,11 +86,10 @@ async def test_audit_pages_have_each_record_once_while_records_arrive_and_files_
 async def test_audit_search_lets_other_work_run_between_pieces(members):
     members.logs["n1"].append(map(record, range(45)))
     search = asyncio.create_task(members.search("nothing"))
-    turns = 0
-    while not search.done():
+    for _ in range(10):
         await asyncio.sleep(0)
-        turns += 1
-    assert turns > 10
+    assert not search.done()
+    await search
 
 
 async def test_audit_records_survive_the_replacement_of_every_node(members):

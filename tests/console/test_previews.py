@@ -72,7 +72,7 @@ async def test_settings_changed_during_save_are_not_overwritten(
         submit = client.submit
 
         async def overtaken(operation: Any, *more: Any, **named: Any) -> Any:
-            if isinstance(operation, Keyed):
+            if isinstance(operation, Keyed) and isinstance(operation.inner, PutQueue):
                 client._apply(PutQueue("jobs", QueueSettings(**theirs)))
             return await submit(operation, *more, **named)
 

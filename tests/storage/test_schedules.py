@@ -9,13 +9,13 @@ import pytest
 
 from tests.storage.test_machine import START_MS, Shard
 from trimaran.storage.block import encode_block
+from trimaran.storage.lookup import find_schedule
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.schedules import FireSchedule, PauseSchedule, PutSchedule, ScheduleFired, SchedulePut
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.options import Options, Plan
-from trimaran.storage.queries.schedules import find_schedule
 from trimaran.storage.records import Schedule
 from trimaran.storage.settings import QueueSettings
 

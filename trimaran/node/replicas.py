@@ -15,11 +15,11 @@ from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.shards.layout import FILE, Layout, directory_of, read_layout, socket_name, stored_replicas
 from trimaran.cluster.replica.shards.outdated_layout import predates_founding, reason_to_keep
-from trimaran.cluster.replica.shards.set_aside import may_have_lost_writes, set_aside
 from trimaran.cluster.replica.side_files import has_never_had_members, read_members, write_no_members
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.runtime.process import worker
 from trimaran.cluster.runtime.supervisor import Child
+from trimaran.node.set_aside import may_have_lost_writes, set_aside
 from trimaran.storage.base.disk import CRASH_MARKER, STORE
 from trimaran.storage.base.store_key import store_folder
 

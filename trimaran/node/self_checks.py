@@ -19,12 +19,12 @@ from trimaran.api.identity.problems import describe_issuers, issuer_notices
 from trimaran.api.input.addresses import Address
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.wire import Notice
-from trimaran.cluster.replica.shards.set_aside import set_aside_notices
 from trimaran.node import derived_tls
 from trimaran.node.config import Config
 from trimaran.node.errors import CertificateError
 from trimaran.node.exposed_files import find_exposed_files
 from trimaran.node.serve import TLS_FOLDER
+from trimaran.node.set_aside import set_aside_notices
 from trimaran.node.storage_keys import describe_keys
 from trimaran.node.tls_check import TlsFileCheck
 from trimaran.storage.base.seal_file import id_of

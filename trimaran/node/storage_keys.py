@@ -16,9 +16,9 @@ import structlog
 from trimaran.cluster.network.tls import warn_if_world_readable
 from trimaran.cluster.network.wire import NodeKeys
 from trimaran.cluster.replica.shards.layout import directory_of, stored_replicas
-from trimaran.cluster.replica.shards.set_aside import set_aside_directories
 from trimaran.cluster.runtime.process import lacks_descriptors, worker
 from trimaran.node.config import Config
+from trimaran.node.set_aside import set_aside_directories
 from trimaran.storage.base.disk import DAMAGED_FOLDER
 from trimaran.storage.base.key_file import StorageKeyError, read_keys
 from trimaran.storage.base.store_key import find_key, read_key_id, store_folder

@@ -75,7 +75,8 @@ class FlowRecorder:
             unused = max(0, came - max(queue.counts.sent, came - went + queue.counts.acked))
             came_before, went_before = (before or {}).get(series, (came, went) if has_returned else (unused, unused))
             if came - came_before >= ID_GAP_MIN:  # a forced recovery has skipped ids
-                came_before, went_before = came, went
+                came_before = came
+                went_before = went
             oldest_s = max(0, now_s - queue.oldest_ms // 1000) if queue.oldest_ms else 0
             row = max(0, came - came_before), max(0, went - went_before), queue.ready, oldest_s
             if any(row):

@@ -43,7 +43,7 @@ from trimaran.storage.operations.messages import Browse, ChangeMessage
 from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.send import Send
-from trimaran.storage.properties import decode_properties
+from trimaran.storage.properties import WITHHELD
 from trimaran.storage.settings import QueueSettings
 
 KEY = CreateAccessKey("FIRSTADMIN000000", b"sealed", ["admin"], ["*"], "for a test")
@@ -205,7 +205,7 @@ def test_message_corrupted_before_it_was_stored_is_dead_lettered(
     cluster.run(0.1)
     assert "it was damaged before it was stored" in repr(cluster.do(Browse("dead", 0, 10)))
     (shown,) = messages_in(cluster.last_block, 1)
-    assert (bytes(shown.body), decode_properties(shown.properties).binary) == (b"wron\xff", True)
+    assert (bytes(shown.body), bytes(shown.properties)) == (b"", WITHHELD)
     cluster.do(ChangeMessage("dead", 1, properties=b"\x80"))
     received = cluster.do(Receive("dead", 10, 60_000, 2))
     assert isinstance(received, Received)

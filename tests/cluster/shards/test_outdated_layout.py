@@ -16,13 +16,13 @@ from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.replica.shards.assignment import Assignment
 from trimaran.cluster.replica.shards.founding import is_copy, prepare_store
 from trimaran.cluster.replica.shards.layout import Layout, directory_of, write_layout
-from trimaran.cluster.replica.shards.set_aside import set_aside_notices
 from trimaran.cluster.replica.side_files import remove_side_files, write_members
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.shards import tasks
 from trimaran.node.config_loading import load
 from trimaran.node.replicas import DataReplicas
 from trimaran.node.serve import _shard_config
+from trimaran.node.set_aside import set_aside_notices
 from trimaran.storage.base.disk import STORE, UnusableError
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.records.shards import DataShard, Founding, ShardMap, Task
