@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from tests import programs
+from tests.api.keys import make_key
 from tests.api.recorded import Recorded
 from tests.api.validated_requests import ask, send
 from tests.console.browser import AXE, Browser, Tab
@@ -125,6 +126,7 @@ async def test_pages_fit_the_viewport_obey_the_csp_and_are_accessible(chromium: 
             await tab.run("document.querySelector('#page form:not(.inline) .main').click()")
             await tab.until(f"document.readyState === 'complete' && document.body.innerText.includes('{answer}')")
             found[answer] = await faults(tab)
+        make_key(recorded.node, "TRIVIEWERVIEWERVIEW1", "secret", "viewer")  # the last admin key cannot be revoked
         await tab.go(f"{url}/access")
 
         assert "Revoke" in await tab.run("document.body.innerText")
