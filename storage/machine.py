@@ -91,6 +91,7 @@ from trimaran.storage.operations.timers import RunTimers, SetCalendar
 from trimaran.storage.operations.topics import TopicOperation
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.operations.workflows.commands import CancelWorkflow, CompleteStep, UploadWorkflow
+from trimaran.storage.replaced import REPLACING, observe
 from trimaran.storage.rules import (
     access_keys,
     authorities,
@@ -123,7 +124,6 @@ from trimaran.storage.rules.transactions import transact
 from trimaran.storage.rules.upgrades import adopt_migration, raise_level
 from trimaran.storage.rules.workflows import operations as workflows
 from trimaran.storage.work.calendar_time import set_calendar
-from trimaran.storage.work.replaced import REPLACING, observe
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 SCHEDULE_SENDER = "(schedule)"
@@ -137,7 +137,7 @@ class Applied(msgspec.Struct, frozen=True):
     outcome: Outcome
     encoded: bytes
     replaced: bytes
-    """The records that a management command has replaced, or nothing (`storage.work.replaced`)."""
+    """The records that a management command has replaced, or nothing (`storage.replaced`)."""
 
 
 class EntryResult(NamedTuple):

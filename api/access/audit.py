@@ -33,7 +33,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.entry import Management, Operation
-from trimaran.storage.work.replaced import REPLACING, decode_replaced
+from trimaran.storage.replaced import REPLACING, decode_replaced
 
 FLUSH_INTERVAL_S = 0.5
 """How long records are buffered. Identical records are merged, so that repeated requests cannot fill the log."""

@@ -1,7 +1,7 @@
 """Decides whether a command has changed anything, for the audit log.
 
 For most commands, the outcome says so. For the others, the records that the command has replaced arrive with the
-outcome (`storage.work.replaced`).
+outcome (`storage.replaced`).
 
 In case of doubt, a command counts as a change. That happens if this module does not know the command's type, or if the
 outcome comes without the records, as it does after a retry.
@@ -34,8 +34,8 @@ from trimaran.storage.records.key_record import decode_key_record
 from trimaran.storage.records.owners import decode_owner
 from trimaran.storage.records.push import PushTarget, decode_push_target
 from trimaran.storage.records.workflows import Phase, decode_workflow
+from trimaran.storage.replaced import Replaced
 from trimaran.storage.rules.redrive import RUNNING
-from trimaran.storage.work.replaced import Replaced
 
 _SUBSCRIPTION_FIELDS = ("filter", "filter_on", "enveloped", "dead_letter_queue")
 

@@ -46,8 +46,8 @@ from trimaran.storage.operations.settle import Extend
 from trimaran.storage.operations.topics import PutSubscription
 from trimaran.storage.operations.waiting import wait_ms_of, with_wait
 from trimaran.storage.records.authorities import Actor
+from trimaran.storage.replaced import REPLACING
 from trimaran.storage.rights import Need, Right
-from trimaran.storage.work.replaced import REPLACING
 
 _KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
 _WITH_ACTOR = frozenset(each for each in get_args(ClientOperation) if "actor" in each.__struct_fields__)

@@ -95,7 +95,7 @@ class UnitOfWork:
         """Whether the entry has changed the level or the migration record."""
         self.is_calendar_changed = False
         self.replaced = b""
-        """What the current operation has replaced (`storage.work.replaced`). It is not stored."""
+        """What the current operation has replaced (`storage.replaced`). It is not stored."""
         self.sessions: dict[int, OpenSession] = {}
         self.keys: dict[str, OpenIdempotencyKeys] = {}
         """The idempotency records that the entry has touched, by access key."""

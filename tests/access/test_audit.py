@@ -38,8 +38,8 @@ from trimaran.storage.options import Plan
 from trimaran.storage.records import KeyGrant, Quota, Trust, encode
 from trimaran.storage.records.push import PushSettings
 from trimaran.storage.records.tasks import RedriveFilter
+from trimaran.storage.replaced import decode_replaced
 from trimaran.storage.settings import QueueSettings
-from trimaran.storage.work.replaced import decode_replaced
 
 TASK = RedriveTask("q", SimpleNamespace(task=7, moved=3))
 PAUSED = QueueSettings(paused=True)

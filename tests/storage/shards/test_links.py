@@ -12,6 +12,7 @@ from tests.storage.shards.harness import BODY, ENABLED, Splittable
 from trimaran.storage import keys
 from trimaran.storage.limits import LINK_SPAN, TRANSACTION_STEPS_MAX
 from trimaran.storage.operations import refusals
+from trimaran.storage.operations.authorities import Adopt
 from trimaran.storage.operations.entry import AnyOperation, Keyed, encode_item
 from trimaran.storage.operations.owners import SetOwner
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue, PutQueue
@@ -180,6 +181,7 @@ def test_names_of_returns_every_name_field(kind: type) -> None:
         Transaction: ({"steps": [Send("x", 1), Nack("y", [])]}, {"x", "y"}),
         UploadWorkflow: ({"nodes": [PlannedNode("group", 1), PlannedNode("step", queue="x")]}, {"x"}),
         SetOwner: ({"resource": "subscription:x:s"}, {"x"}),
+        Adopt: ({"resource": "subscription:x:s"}, {"x"}),
         Keyed: ({"operation": Send("x", 1)}, {"x"}),
     }
     fields, inner = nested.get(kind, ({}, set()))
