@@ -101,6 +101,7 @@ STEPS = "## [Unreleased]\n\n### Upgrade steps\n\n"
         (STEPS + "- `other`, `trimaran send --ttl`: pass 1h.\n- `trimaran send --at`: use `--delay`.", []),
         (STEPS + "- `trimaran send --at`: use `trimaran send --ttl`.", ["--ttl"]),
         (STEPS + "- `trimaran send`, `--at`, `trimaran send --attribute`: see the manual.", ["--at", "--ttl"]),
+        (STEPS + "#### Scripts\n\n- `trimaran send --at` is gone.", ["--ttl"]),
         (STEPS + "### Removed\n\n- `trimaran send --at`", ["--at", "--ttl"]),
         ("## [Unreleased]\n\n## 0.6.0\n\n### Upgrade steps\n\n- `trimaran send --at`", ["--at", "--ttl"]),
     ],

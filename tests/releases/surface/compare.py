@@ -29,7 +29,7 @@ def breaks(old, new):
 def complaint(found, changelog):
     """Say what to do about the breaks that have no upgrade step. The result is empty if all of them have one."""
     unreleased = re.search(r"^## \[Unreleased\]\n(.*?)(?=^## |\Z)", changelog, re.MULTILINE | re.DOTALL)
-    steps = unreleased and re.search(r"^### Upgrade steps\n(.*?)(?=^#|\Z)", unreleased[1], re.MULTILINE | re.DOTALL)
+    steps = unreleased and re.search(r"^### Upgrade steps\n(.*?)(?=^### |\Z)", unreleased[1], re.MULTILINE | re.DOTALL)
     # Only the names that begin a step count, because the rest of the step names their replacements.
     openings = re.findall(r"^- ((?:`[^`]+`(?:,?\s+and\s+|,\s+)?)+)", steps[1] if steps else "", re.MULTILINE)
     excused = {" ".join(name.split()) for name in re.findall(r"`([^`]+)`", "".join(openings))}
