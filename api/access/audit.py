@@ -224,11 +224,11 @@ class Audit:
         The result is empty if the member is down, or if all others run the last release. Raises `ClusterError` if
         copying fails.
         """
-        if not (await AuditFiles.fetch(self.client.shard_0)).heirs_of(node):
+        if not (await AuditFiles.fetch(self.client.shard_0)).keepers_of(node):
             return []
         await asyncio.sleep(FLUSH_INTERVAL_S)  # its gateways send their buffered records
-        if heirs := await (await AuditFiles.fetch(self.client.shard_0)).copy_from(node):
-            return heirs
+        if keepers := await (await AuditFiles.fetch(self.client.shard_0)).copy_from(node):
+            return keepers
         raise ClusterError(
             "not_done", f"the audit log of {node} could not be copied; to remove {node} without its log, stop it first"
         )

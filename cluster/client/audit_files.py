@@ -82,27 +82,27 @@ class AuditFiles(NamedTuple):
         request = partial(AuditReadRequest, file=held.file, offset=offset, size=size)
         return (await _ask(self.client, held.holder, request)).data
 
-    def heirs_of(self, node: str) -> list[str]:
+    def keepers_of(self, node: str) -> list[str]:
         """Return the members that can keep copies of the files of `node`; none if `node` has not responded."""
         return [name for name in self.held if name != node and name not in self.outdated] if node in self.held else []
 
     async def copy_from(self, node: str) -> list[str]:
-        """Copy the files of `node`, and its copies of removed nodes' files, to its heirs. Return who has them all."""
-        heirs = self.heirs_of(node)
-        have_all = await asyncio.gather(*(self._copy(node, heir) for heir in heirs))
-        return [heir for heir, has_all in zip(heirs, have_all, strict=True) if has_all]
+        """Copy the files of `node`, and its copies of removed nodes' files, to its keepers. Return who has them all."""
+        keepers = self.keepers_of(node)
+        have_all = await asyncio.gather(*(self._copy(node, keeper) for keeper in keepers))
+        return [keeper for keeper, has_all in zip(keepers, have_all, strict=True) if has_all]
 
-    async def _copy(self, node: str, heir: str) -> bool:
-        sizes = {(each.file.id, each.file.is_old): each.file.size for each in self.held[heir]}
+    async def _copy(self, node: str, keeper: str) -> bool:
+        sizes = {(each.file.id, each.file.is_old): each.file.size for each in self.held[keeper]}
         removed = [each for each in self.distinct() if each.file.node not in self.held]
         try:
             for held in (*(each for each in self.held[node] if each.file.node == node), *removed):
                 file = held.file
                 for offset in range(sizes.get((file.id, file.is_old), 0), file.size, PIECE_BYTES):
                     if data := await self.read(held, offset, PIECE_BYTES):
-                        await _ask(self.client, heir, partial(AuditCopyRequest, file=file, offset=offset, data=data))
+                        await _ask(self.client, keeper, partial(AuditCopyRequest, file=file, offset=offset, data=data))
         except ClusterError as error:
-            _log.warning("cannot copy the audit log", of=node, to=heir, cause=str(error))
+            _log.warning("cannot copy the audit log", of=node, to=keeper, cause=str(error))
             return False
         return True
 

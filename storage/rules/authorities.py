@@ -55,8 +55,8 @@ def _name_successor(work: UnitOfWork, operation: NameSuccessor) -> Done | Refuse
     state.put(keys.successor_key(operation.id), operation.successor.encode())
     # Skip the revoked keys in each chain, so that its length does not grow with the number of rotations.
     for key_id, successor in authorities.successors(state).items():
-        living = (each for each in authorities.lineage(state, successor) if state.get(keys.access_key(each)))
-        if (first := next(living, successor)) != successor:
+        live = (each for each in authorities.lineage(state, successor) if state.get(keys.access_key(each)))
+        if (first := next(live, successor)) != successor:
             state.put(keys.successor_key(key_id), first.encode())
     touch(work)
     return Done()

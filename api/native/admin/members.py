@@ -111,10 +111,10 @@ async def remove_member(request: web.Request) -> web.Response:
             raise Problem(status, "node-has-replicas", title, detail, remedy=remedy)
     is_member = any(node.name == name for node in client.status().nodes)
     audit = request.config_dict[AUDIT]
-    heirs = await audit.keep_log_of(name)
+    keepers = await audit.keep_log_of(name)
     response = await _change(request, "remove", name)
     if is_member:
-        add_details(request, Detail("audit_log", new=f"copied to {', '.join(heirs)}" if heirs else "not copied"))
+        add_details(request, Detail("audit_log", new=f"copied to {', '.join(keepers)}" if keepers else "not copied"))
     await audit.record_removal(request, name)
     return response
 
