@@ -325,3 +325,14 @@ async def test_replacement_below_level_13_creates_no_key(operator, monkeypatch):
     client._apply(RaiseLevel(13))
     await operator.run(*command)
     assert len((await call(operator, ADMIN, "GET", "keys"))["keys"]) == 2
+
+
+async def test_message_says_that_it_waits_for_a_stopped_push_target(site):
+    async def reasons():
+        return [each["code"] for each in (await call(site, ADMIN, "GET", "queues/legacy/messages/1/why"))["reasons"]]
+
+    await call(site, ADMIN, "POST", "queues/legacy/messages", {"body": "a"})
+    assert await reasons() == []
+    await site.run("keys", "revoke", TEAM)
+    assert await reasons() == ["push_stopped"]
+    assert "stopped" in await site.run("message", "why", "legacy", "1")

@@ -34,6 +34,7 @@ from trimaran.api.native.messages.failures import failure_type, reads_failures
 from trimaran.api.native.messages.final_states import final_state_out, not_found, redact
 from trimaran.api.native.messages.pushed import FailedResponseOut, failed_response_of, webhook_id_of
 from trimaran.api.native.messages.tasks import add_tasks, task_of
+from trimaran.api.native.problems.interruptions import stopped_resources
 from trimaran.api.openapi.examples import AT, WEBHOOK_ID, Example
 from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route, Section, in_query
 from trimaran.api.push import failed_responses
@@ -297,9 +298,13 @@ async def explain_message(request: web.Request) -> web.Response:
 async def _push_reasons(request: web.Request) -> list[ReasonOut]:
     try:
         found = (await continue_local_read(request, GetPushTarget(queue_name(request)))).outcome
+        if isinstance(found, Refused):
+            return []
+        if f"push:{found.target.queue}" in await stopped_resources(request):
+            return [ReasonOut("push_stopped", detail="its access key has lost a right")]
     except ClusterError:  # this node's replica is down, and the leader has given the other reasons
         return []
-    if isinstance(found, Refused) or (health := found.target.health).state not in ("disabled", "probing", "throttled"):
+    if (health := found.target.health).state not in ("disabled", "probing", "throttled"):
         return []
     until = timestamp(health.resume_ms) if health.state == "throttled" else UNSET
     return [ReasonOut(f"push_{health.state}", until, health.reason or UNSET)]
