@@ -52,8 +52,10 @@ class Oracle:
         store.begin()
         store.request_checkpoint()
         store.commit(index)
-        for entry, ranges in CheckpointLiveRanges(store._state.tables).ranges(0, index + 1):
-            for offset, size in ranges:
+        for entry, ranges, occupied in CheckpointLiveRanges(store._state.tables).contents(0, index + 1):
+            for offset, size in ranges:  # these may span removed messages, which a backup replaces with zeros
+                assert len(store.read_checked(entry, offset, size)) == size
+            for offset, size in occupied:
                 assert store.read_checked(entry, offset, size) == self.payloads[entry][offset : offset + size]
         self.checked.add(index)
 
