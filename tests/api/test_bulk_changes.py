@@ -50,9 +50,10 @@ async def count(node, state):
 @pytest.mark.parametrize("route", ["delete-matching", "retry-matching"])
 async def test_bulk_change_needs_a_selection(node, route):
     await fail_two_of_ten(node, "dead")
-    for body in (None, {}, {"source": "", "task": None}, {"last_id": 10}, {"as_of": "9999999999999-10"}):
+    for body in (None, {}, {"source": "", "task": None}, {"task": ""}, {"last_id": 10}, {"as_of": "9999999999999-10"}):
         assert (await ask(node, "POST", f"{JOBS}/{route}", body)).status == 400, body
     assert (await ask(node, "POST", f"{JOBS}/{route}", {"dry_run": True}))["messages"]["dead"] == 2
+    assert (await ask(node, "POST", f"{JOBS}/{route}", {"state": "all", "task": "", "dry_run": True}))["messages"]
     assert (await ask(node, "POST", f"{JOBS}/{route}", {"state": "all"}))["messages"]["dead"] == 2
 
 

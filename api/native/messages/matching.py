@@ -65,7 +65,9 @@ class MatchingIn(RequestBody):
     """The filters that select the messages. A message must match all filters that are given, and a change needs one."""
 
     state: Annotated[StateFilter, describe("As in `GET …/browse`. `all` selects every message.")] | UnsetType = UNSET
-    task: Annotated[str | None, describe("Only messages of this task; if empty, of no task.")] = None
+    task: Annotated[
+        str | None, describe("Only messages of this task; if empty, of no task, and `state` is needed.")
+    ] = None
     reason_type: Annotated[str | None, describe("Only dead letters with this type of reason.")] = None
     source: Annotated[str, describe("Only dead letters from this queue.")] = ""
     dry_run: Annotated[bool, describe("Count the messages, and change nothing.")] = False
@@ -152,7 +154,8 @@ class _Selection:
         scanned = "all" if scans_all else self._state
         self._query = selecting_query(request, scanned, params.task, params.reason_type, params.source, dead_only=False)
         selects_dead_letters = params.reason_type is not None or bool(params.source)
-        self.is_explicit = params.state is not UNSET or params.task is not None or selects_dead_letters
+        # An empty task is usually an unset variable. It would select every message that is no job.
+        self.is_explicit = params.state is not UNSET or bool(params.task) or selects_dead_letters
         self.depends_on_state = action == "retry" or self._state != "all" or selects_dead_letters
         """Whether a message can begin to match after it has arrived."""
 
