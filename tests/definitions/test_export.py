@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 
 import pytest
 from hypothesis import HealthCheck, example, given, settings
@@ -87,7 +88,7 @@ async def configuration(operator):
 
 
 @pytest.mark.extended
-async def test_export_applied_to_an_empty_cluster_gives_the_same_configuration(operator):
+async def test_export_applied_to_an_empty_cluster_gives_the_same_configuration(operator, monkeypatch):
     loop = asyncio.get_running_loop()
 
     async def play(steps):
@@ -99,6 +100,8 @@ async def test_export_applied_to_an_empty_cluster_gives_the_same_configuration(o
             await make(operator, name, fifo, number, text)
         before, file = await configuration(operator), await operator.export()
         operator.node.client.store = at_level(MemoryStore())
+        for variable in re.findall(r"PUSH_\w+_URL\w*", file):
+            monkeypatch.setenv(variable, operator.endpoint.url)
         await operator.apply(file)
         assert await configuration(operator) == before
 
