@@ -3,18 +3,27 @@
 import random
 from collections import Counter
 from dataclasses import dataclass, field
+from uuid import UUID
 
 import pytest
 
 from tests.storage.push.harness import routed
 from tests.storage.shards.harness import BODY
 from tests.storage.test_machine import Shard
+from trimaran.storage import keys
+from trimaran.storage.authorities import lineage
 from trimaran.storage.limits import SPONSORS_MAX
 from trimaran.storage.lookup import find_push_target, find_queue, find_schedule
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey, EditAccessKey, RevokeAccessKey
 from trimaran.storage.operations.authorities import Adopt, CopyKeyRights, FindInterruptions, GetKeyRights, NameSuccessor
-from trimaran.storage.operations.push.commands import DeletePushTarget, PutPushTarget, ResumePushTarget
+from trimaran.storage.operations.backup import MarkRestored
+from trimaran.storage.operations.push.commands import (
+    DeletePushTarget,
+    PutHttpSubscription,
+    PutPushTarget,
+    ResumePushTarget,
+)
 from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
@@ -73,8 +82,8 @@ class Model:
         held = self.rights.get(key, ())
         return key == ADMIN or all((role, name) in held or ("manager", name) in held for role, name in needs)
 
-    def with_successors(self, *keys):
-        found = set(keys)
+    def with_successors(self, *key_ids):
+        found = set(key_ids)
         while more := {self.successors[key] for key in found if key in self.successors} - found:
             found |= more
         return found
@@ -354,3 +363,72 @@ def test_one_key_too_many_displaces_the_oldest_but_not_the_one_that_set_the_reso
     for key in key_ids[:kept] + key_ids[kept + 1 :]:
         both.revoke(key)
     assert bool(both.reported()) == stops
+
+
+def test_http_subscription_needs_the_manager_of_its_topic_also_to_push_waiting_messages():
+    both = Comparison(0, in_data_shard=False)
+    key = both.create_key({("manager", "topics/a"), ("subscriber", "topics/a")})
+    put = PutHttpSubscription("a", str(UUID(int=0)), PushSettings(b"sealed"), 0, actor=both.actor(key))
+    target = both.shard.do(put).target
+    receive = Receive(target.queue, 1, 1000, 1, push_version=target.version)
+    both.do(receive)
+    both.change_keys(EditAccessKey(key, [KeyGrant(("subscriber",), ("topics/a",))]))
+    assert both.shard.do(receive) == Refused(refusals.RIGHT_ENDED)
+
+
+@pytest.mark.parametrize(("role", "moved"), [("consumer", 1), ("viewer", 1), ("producer", 0)])
+def test_dead_letters_reach_a_queue_that_was_created_anew_only_if_its_creator_may_read_them(role, moved):
+    both = Comparison(0, in_data_shard=False)
+    both.do(PutQueue("a", QueueSettings(attempts_max=1, dead_letter_queue="b"), actor=both.actor(ADMIN)))
+    both.delete_queue("b")
+    both.create_queue("b", both.create_key({("manager", "queues/b"), (role, "queues/a")}))
+    both.shard.send("x", queue="a")
+    both.do(Receive("a", 1, 1000, 1))
+    both.shard.after(2000)
+    assert find_queue(both.shard.store, "b").ready == moved
+    both.delete_queue("a")
+    both.delete_queue("b")
+    assert both.shard.store.first(keys.KEY_RIGHTS) is None
+
+
+def test_subscriber_cannot_take_away_the_refusal_of_another_subscription_to_the_same_queue():
+    both = Comparison(0, in_data_shard=False)
+    subscriber = both.create_key({("subscriber", "topics/a"), ("producer", "queues/a")})
+    both.do(PutQueue("a", QueueSettings(messages_max=1)))
+    both.declare("subscription:a:x", Resource("subscription", ("a",), ""), subscriber)
+    both.declare("subscription:a:y", Resource("subscription", ("a",), ""), ADMIN)
+    assert [isinstance(both.shard.do(routed(both.shard, "a"), BODY), Refused) for _ in range(2)] == [False, True]
+
+
+def test_restore_without_keys_stops_nothing_when_the_first_new_key_is_created():
+    both = Comparison(0, in_data_shard=False)
+    both.declare("push:a", Resource("push", (), "1"), both.create_key({("manager", "queues/a")}))
+    both.do(MarkRestored(1000, True, both.shard.now_ms))
+    both.do(CreateAccessKey(ADMIN, b"sealed", ["admin"], ["*"]))
+    assert both.reported() == {}
+
+
+def test_chain_of_successors_stays_short_and_takes_no_revoked_key():
+    both = Comparison(0, in_data_shard=False)
+    key = first = both.create_key({("manager", "queues/a")})
+    for _ in range(5):
+        key = both.rotate(key)
+    assert len(list(lineage(both.shard.store, first))) <= 3
+    assert both.shard.do(NameSuccessor(key, first)) == Refused(refusals.ACCESS_KEY_NOT_FOUND)
+
+
+def test_queue_that_an_admin_has_created_anew_outlives_that_key():
+    both = Comparison(0, in_data_shard=False)
+    both.declare("subscription:a:x", Resource("subscription", ("a",), ""), both.create_key(RIGHTS))
+    both.delete_queue("a")
+    both.create_queue("a", ADMIN)
+    both.change_keys(CreateAccessKey("B" * 16, b"sealed", ["admin"], ["*"]))
+    both.revoke(ADMIN)
+    assert both.reported() == {}
+
+
+def test_deleted_topic_leaves_no_record_of_the_keys_of_its_subscriptions():
+    both = Comparison(0, in_data_shard=False)
+    both.declare("subscription:a:x", Resource("subscription", ("a",), ""), ADMIN)
+    both.do(DeleteTopic("a"))
+    assert both.shard.store.first(keys.KEY_RIGHTS) is None
