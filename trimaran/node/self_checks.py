@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
+from pathlib import Path
 
 import msgspec
 import structlog
@@ -18,13 +19,14 @@ from trimaran.api.identity.issuers import Issuers
 from trimaran.api.identity.problems import describe_issuers, issuer_notices
 from trimaran.api.input.addresses import Address
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.diagnosis.problems import notice
 from trimaran.cluster.network.wire import Notice
 from trimaran.node import derived_tls
 from trimaran.node.config import Config
 from trimaran.node.errors import CertificateError
 from trimaran.node.exposed_files import find_exposed_files
 from trimaran.node.serve import TLS_FOLDER
-from trimaran.node.set_aside import set_aside_notices
+from trimaran.node.set_aside import set_aside_directories
 from trimaran.node.storage_keys import describe_keys
 from trimaran.node.tls_check import TlsFileCheck
 from trimaran.storage.base.seal_file import id_of
@@ -124,3 +126,10 @@ class SelfChecker:
                     _log.error("cannot derive a certificate from the new seal key", cause=str(error))
                 else:
                     self._derived_from = ids
+
+
+def set_aside_notices(data: Path, node: str) -> list[Notice]:
+    """Return a notice if the node keeps replicas that it has set aside."""
+    folders = ", ".join(map(str, set_aside_directories(data)))
+    what = f"{node} keeps a dropped replica that may have the only copy of lost writes: {folders}"
+    return [notice("replica-set-aside", what, node=node)] if folders else []

@@ -9,8 +9,6 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from trimaran.cluster.diagnosis.problems import notice
-from trimaran.cluster.network.wire import Notice
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.storage.base.disk import DAMAGED_FOLDER, sync_directory
@@ -41,10 +39,3 @@ def set_aside_directories(data: Path) -> list[Path]:
     with suppress(OSError):
         return sorted((data / DAMAGED_FOLDER).glob("shard-*"))
     return []
-
-
-def set_aside_notices(data: Path, node: str) -> list[Notice]:
-    """Return a notice if the node keeps replicas that it has set aside."""
-    folders = ", ".join(map(str, set_aside_directories(data)))
-    what = f"{node} keeps a dropped replica that may have the only copy of lost writes: {folders}"
-    return [notice("replica-set-aside", what, node=node)] if folders else []

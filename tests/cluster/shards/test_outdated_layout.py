@@ -21,8 +21,8 @@ from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.shards import tasks
 from trimaran.node.config_loading import load
 from trimaran.node.replicas import DataReplicas
+from trimaran.node.self_checks import set_aside_notices
 from trimaran.node.serve import _shard_config
-from trimaran.node.set_aside import set_aside_notices
 from trimaran.storage.base.disk import STORE, UnusableError
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.records.shards import DataShard, Founding, ShardMap, Task

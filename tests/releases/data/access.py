@@ -1,7 +1,6 @@
 """Access keys, and Idempotency-Keys that were used with and without one."""
 
 from tests.releases.data.session import bodies
-from tests.waiting import eventually
 
 QUEUES = ("once", "once-received")
 
@@ -25,7 +24,8 @@ async def store(api):
     for queue in QUEUES:
         await api(f"PUT /v1/queues/{queue}", {})
     await api.send("once-received", "one", "two", "three")
-    kept = {"anonymous": await _responses(api, "anonymous")}
+    await _responses(api, "anonymous")
+    kept = {}
     api.use_key(await api("POST /v1/keys", {"roles": ["admin"], "note": "operator"}))
     kept["producer"] = await api("POST /v1/keys", {"roles": ["producer"], "queues": ["once*"], "note": "kasse №1"})
     kept["revoked"] = await api("POST /v1/keys", {"roles": ["admin"]})
@@ -38,20 +38,13 @@ def paths():
 
 
 async def resume(api, kept):
-    """Ends with every access key revoked: only then can the anonymous requests be repeated."""
+    """The anonymous requests cannot be repeated, because a cluster with keys never opens again."""
     assert _identities(await _responses(api, "admin")) == _identities(kept["admin"])
     for key, queue, status in (("producer", "once", 201), ("producer", "backlog", 403), ("revoked", "once", 401)):
         line = f"POST /v1/queues/{queue}/messages"
         assert (await api.request(line, {"body": "new"}, key=kept[key]))[0] == status, (key, queue)
-    for key in (kept["producer"], api.key):
-        await api(f"DELETE /v1/keys/{key['id']}")
-    api.use_key(None)
-
-    async def is_open():
-        return (await api.attempt("GET /v1/queues"))[0] == 200
-
-    await eventually(is_open, "requests need no access key")
-    assert _identities(await _responses(api, "anonymous")) == _identities(kept["anonymous"])
+    await api(f"DELETE /v1/keys/{kept['producer']['id']}")
+    assert (await api.attempt(f"DELETE /v1/keys/{api.key['id']}"))[0] == 409, "the last admin key"
     sent = [f"{owner} {kind}" for owner in ("anonymous", "admin") for kind in ("send", "transaction")]
     assert bodies(await api.messages("once")) == [*sent, "new"]
     assert bodies(await api.receive("once-received")) == ["three"]
