@@ -109,6 +109,9 @@ def test_responses_conform_to_the_openapi_description(
     def ask(case: Case) -> None:
         if mode is GenerationMode.POSITIVE:
             asked.ground(case)
+            # A plan waits for the nodes, and then measures for this long.
+            if operation.path == "/v1/shards/plan" and isinstance(case.body, dict):
+                case.body["sample_ms"] = 0
         if isinstance(case.body, dict) and "wait_ms" in case.body:
             case.body["wait_ms"] = 0
         answer = case.call(base_url=asked.url, session=asked.http, timeout=15)
