@@ -9,9 +9,10 @@ from contextlib import asynccontextmanager, nullcontext, suppress
 
 import psycopg
 import pytest
-from sqlalchemy import MetaData, NullPool, StaticPool, create_engine, event, make_url, text
+from sqlalchemy import MetaData, NullPool, StaticPool, __version__, create_engine, event, make_url, text
 from sqlalchemy.ext.asyncio import create_async_engine
 
+from tests.outbox import oldest
 from tests.outbox.postgres import PgBouncer, Standby
 from tests.outbox.shop import TRIMARAN, Shop, bodies, only_postgres, running, started, until
 from tests.outbox.test_django import project
@@ -318,7 +319,10 @@ async def test_outbox_needs_only_the_privileges_that_the_manual_names(shop, clie
         ("asyncpg", {"connect_args": {"statement_cache_size": 0}}, ""),
         ("asyncpg", {"connect_args": {"server_settings": {"search_path": "tenant"}}}, "server_settings"),
         ("psycopg", {"connect_args": {"sslmode": "verify-full"}}, "sslmode"),
-        ("asyncpg", {"async_creator": asyncio.Future}, "creator"),
+        pytest.param(
+            *("asyncpg", {"async_creator": asyncio.Future}, "creator"),
+            marks=pytest.mark.skipif(__version__ == oldest.VERSION, reason="SQLAlchemy 2.0.16 added async_creator"),
+        ),
     ],
 )
 async def test_outbox_relay_refuses_an_async_engine_whose_arguments_it_cannot_apply(driver, options, refused):
