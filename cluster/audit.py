@@ -32,7 +32,8 @@ UNKNOWN_STATUS = 499
 """The lowest status at which a request's outcome is unknown."""
 _HEAD_BYTES = 4096
 _LATEST_BYTES = 4 * PIECE_BYTES
-_CHANGES, _REFUSALS = "audit", "audit-refused"
+_CHANGES = "audit"
+_REFUSALS = "audit-refused"
 _FILE_NAME = re.compile(r"(?:([\w-]+)\.)?(audit|audit-refused)\.(log|old)")
 _TIME = re.compile(rb'"at_ms": ?([0-9]{1,13})')
 

@@ -114,8 +114,8 @@ def interruption_of(state: State, flow: Flow) -> Interruption | None:
             continue
         known = [*authority.creators, *(each.key for each in sponsors)]
         # A chain skips its revoked keys, so the creator may have left it. A common successor still links the two.
-        heirs = set(lineage(state, creator.key))
-        is_known = any(heirs.intersection(lineage(state, each)) for each in known)
+        successor_ids = set(lineage(state, creator.key))
+        is_known = any(successor_ids.intersection(lineage(state, each)) for each in known)
         if not (is_known or any(has_rights(state, creator, [permit]) for permit in flow.reading)):
             return Interruption(flow.resource, "new-queue", [creator.key], queue)
     return None
