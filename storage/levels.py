@@ -163,6 +163,8 @@ DECLINED_BACKUPS_LEVEL = 13
 """`ForgetBackups` can record that the cluster needs no backups."""
 BACKLOG_LIMITS_LEVEL = 13
 """Changed limits on groups and attempts apply to the messages that a queue holds (`storage.rules.backlog`)."""
+BALANCES_LEVEL = 13
+"""A queue counts its moves (`storage.work.ledgers`), and a topic its unrouted messages and duplicates."""
 
 AUDIT_FILES_LEVEL = 13
 """A replica that supports this level lets gateways read and copy its audit files (`cluster.client.audit_files`)."""

@@ -96,6 +96,8 @@ async def show(visit: Visit) -> web.Response:
         "topic.html",
         topic=topic,
         total=found["subscriptions"],
+        published=found["published"],
+        unrouted=found.get("unrouted"),
         subscriptions=subscriptions,
         name=name,
         start=start,

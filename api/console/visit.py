@@ -30,6 +30,7 @@ from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.public_url import relative_root
 from trimaran.api.http.request import MSGPACK
+from trimaran.api.input.balances import describe_balance
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.flow import SPANS
 from trimaran.api.responses import BrowseOut
@@ -402,5 +403,5 @@ def _templates() -> Environment:
     )
     found.filters |= formatting.FILTERS | {"in_words": setting_fields.in_words, "with_unit": setting_fields.with_unit}
     found.globals |= {"console": formatting.version(DIRECTORY), "path_of": path_of, "spans": SPANS, "Right": Right}
-    found.globals |= {"is_subscription_queue": is_subscription_queue}
+    found.globals |= {"is_subscription_queue": is_subscription_queue, "describe_balance": describe_balance}
     return found

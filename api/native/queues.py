@@ -37,6 +37,7 @@ from trimaran.storage.operations.queues import (
     PurgeQueue,
     PutQueue,
     QueueInfo,
+    QueueInfoWithLedger,
     QueuePut,
     QueuePutWhilePaused,
 )
@@ -82,7 +83,7 @@ class QueueFilterOut(msgspec.Struct, kw_only=True):
 class CountsOut(msgspec.Struct):
     """Event counts since the queue was created. A message counts each time that the event happens to it."""
 
-    sent: Count
+    sent: Annotated[Count, describe("Sent or published to this queue. Duplicates and moves are not counted.")]
     delivered: Count
     acked: Count
     nacked: Count
@@ -92,6 +93,31 @@ class CountsOut(msgspec.Struct):
     cancelled: Count
     dropped: Annotated[Count, describe("Evicted because the queue was full.")]
     purged: Count
+    moved_in: (
+        Annotated[Count, describe("Arrived as dead letters, or by a redrive or its undo. From level 13.")] | UnsetType
+    ) = UNSET
+    moved_out: (
+        Annotated[Count, describe("Left as dead letters, or by a redrive or its undo. From level 13.")] | UnsetType
+    ) = UNSET
+
+
+class BalanceOut(msgspec.Struct):
+    """The messages that have entered and left a queue. entered minus left equals held."""
+
+    entered: Count
+    left: Count
+    held: Annotated[Count, describe("The ready, leased, delayed and dead messages.")]
+    entered_by: Annotated[
+        dict[str, int],
+        describe("By cause: sent, moved_in, and before_upgrade, the net gain from moves before level 13."),
+    ]
+    left_by: Annotated[
+        dict[str, int],
+        describe(
+            "By cause: acked, moved_out, expired (only if that deleted the message), cancelled, dropped, purged, "
+            "and before_upgrade, the net loss from moves before level 13."
+        ),
+    ]
 
 
 class QueueOut(msgspec.Struct, kw_only=True):
@@ -110,6 +136,7 @@ class QueueOut(msgspec.Struct, kw_only=True):
         Time | None, describe("The time at which the longest-waiting message became ready; null if none is ready.")
     ]
     counts: CountsOut
+    balance: Annotated[BalanceOut, describe("From level 13.")] | UnsetType = UNSET
     last_id: Annotated[Count, describe("No message of this queue has a higher id. It rises by 1 with each message.")]
     old_default_retention: (
         Annotated[bool, describe("Present and true if retention_ms is merely the default of release 0.6 and earlier.")]
@@ -351,12 +378,20 @@ def _queue(info: QueueInfo, too_new: list[str]) -> QueueOut:
         bytes=info.bytes,
         dead=info.dead,
         oldest=timestamp(info.oldest_ms) if info.oldest_ms else None,
-        counts=CountsOut(*msgspec.structs.astuple(info.counts)),
+        counts=CountsOut(**info.events),
+        balance=_balance(info) if isinstance(info, QueueInfoWithLedger) else UNSET,
         last_id=info.last_id,
         old_default_retention=info.settings.has_old_default_retention or UNSET,
         active=info.active or UNSET,
         filters=[_filter(filter_index) for filter_index in info.filter_indexes] or UNSET,
     )
+
+
+def _balance(info: QueueInfoWithLedger) -> BalanceOut:
+    entered = info.ledger.entered(info.counts)
+    left = info.ledger.left(info.counts)
+    held = info.ready + info.leased + info.delayed + info.dead
+    return BalanceOut(sum(entered.values()), sum(left.values()), held, entered, left)
 
 
 def _filter(filter_index: FilterIndexInfo) -> QueueFilterOut:

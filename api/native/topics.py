@@ -50,6 +50,7 @@ from trimaran.storage.operations.topics import (
     PutTopic,
     SubscriptionInfo,
     TopicInfo,
+    TopicInfoWithUnrouted,
 )
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import TOPICS
@@ -101,7 +102,10 @@ class TopicOut(msgspec.Struct):
     fifo: bool
     created: Time
     subscriptions: Count
-    published: Annotated[Count, describe("The number of published messages, which is also the latest id.")]
+    published: Annotated[Count, describe("Published messages. From level 13, duplicates are not counted.")]
+    unrouted: Annotated[Count, describe("Published messages that reached no queue, from level 13 on.")] | UnsetType = (
+        UNSET
+    )
     labels: Annotated[dict[str, str], describe("The topic's SNS attributes and tags.")] | UnsetType = UNSET
 
 
@@ -154,7 +158,9 @@ def _pattern(text: str) -> str:
 
 def _topic(topic: TopicInfo) -> TopicOut:
     created = timestamp(topic.created_ms)
-    return TopicOut(topic.topic, topic.fifo, created, topic.subscriptions, topic.published, topic.labels or UNSET)
+    unrouted = topic.unrouted if isinstance(topic, TopicInfoWithUnrouted) else UNSET
+    labels = topic.labels or UNSET
+    return TopicOut(topic.topic, topic.fifo, created, topic.subscriptions, topic.published, unrouted, labels)
 
 
 def _subscription(subscription: SubscriptionInfo) -> SubscriptionOut:

@@ -180,6 +180,16 @@ class CountsOut(TypedDict):
     cancelled: int
     dropped: int
     purged: int
+    moved_in: NotRequired[int]
+    moved_out: NotRequired[int]
+
+
+class BalanceOut(TypedDict):
+    entered: int
+    left: int
+    held: int
+    entered_by: dict[str, int]
+    left_by: dict[str, int]
 
 
 class QueueFilterOut(TypedDict):
@@ -202,6 +212,7 @@ class QueueOut(TypedDict):
     backlog: int
     oldest: str | None
     counts: CountsOut
+    balance: NotRequired[BalanceOut]
     last_id: int
     old_default_retention: NotRequired[bool]
     active: NotRequired[str]
@@ -357,6 +368,7 @@ class TopicOut(TypedDict):
     created: str
     subscriptions: int
     published: int
+    unrouted: NotRequired[int]
     labels: NotRequired[dict[str, str]]
 
 

@@ -18,6 +18,7 @@ from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Counts
 from trimaran.storage.records.authorities import Actor
+from trimaran.storage.records.queues import Ledger
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QUEUE_NAME, QueueSettings, contradiction, level_required, malformed, out_of_range
 from trimaran.storage.subscription_queues import is_subscription_queue
@@ -182,13 +183,28 @@ class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=32):
     last_id: int = 0
     """The id before that of the next message. Ids count up from 1, or from those of a deleted queue of this name."""
 
+    @property
+    def events(self) -> dict[str, int]:
+        """The counters of message events, by name."""
+        return msgspec.structs.asdict(self.counts)
+
+
+class QueueInfoWithLedger(QueueInfo, frozen=True, tag=290):
+    """The settings, counts and ledger of a queue. From level 13."""
+
+    ledger: Ledger = msgspec.field(default_factory=Ledger)
+
+    @property
+    def events(self) -> dict[str, int]:
+        return super().events | {"moved_in": self.ledger.moved_in, "moved_out": self.ledger.moved_out}
+
 
 class QueueList(msgspec.Struct, array_like=True, frozen=True, tag=33):
     """Queues in order of name."""
 
-    queues: list[QueueInfo]
+    queues: list[QueueInfo | QueueInfoWithLedger]
 
 
 QueueOperation = PutQueue | DeleteQueue | PurgeQueue
 QueueQuery = GetQueue | ListQueues
-QueueOutcome = QueuePut | QueuePutWhilePaused | Purged | QueueInfo | QueueList
+QueueOutcome = QueuePut | QueuePutWhilePaused | Purged | QueueInfo | QueueInfoWithLedger | QueueList

@@ -201,14 +201,21 @@ class TopicInfo(msgspec.Struct, array_like=True, frozen=True, tag=39):
     subscriptions: int
     """The number of subscriptions."""
     published: int
-    """The number of messages published so far."""
+    """The number of messages published so far. From level 13 on, duplicates are not counted."""
     labels: dict[str, str] = {}
+
+
+class TopicInfoWithUnrouted(TopicInfo, frozen=True, tag=291):
+    """The current state of a topic, from level 13."""
+
+    unrouted: int = 0
+    """The number of published messages that reached no queue."""
 
 
 class TopicList(msgspec.Struct, array_like=True, frozen=True, tag=40):
     """Topics in order of name."""
 
-    topics: list[TopicInfo]
+    topics: list[TopicInfo | TopicInfoWithUnrouted]
 
 
 class SubscriptionInfo(msgspec.Struct, array_like=True, frozen=True):
@@ -258,4 +265,4 @@ class MessageRoutes(msgspec.Struct, array_like=True, frozen=True, tag=43):
 
 TopicOperation = PutTopic | DeleteTopic | PutSubscription | DeleteSubscription
 TopicQuery = GetTopic | ListTopics | ListSubscriptions | PreviewPublish | GetRoutes
-TopicOutcome = TopicPut | TopicInfo | TopicList | SubscriptionList | Verdicts | MessageRoutes
+TopicOutcome = TopicPut | TopicInfo | TopicInfoWithUnrouted | TopicList | SubscriptionList | Verdicts | MessageRoutes

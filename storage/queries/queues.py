@@ -20,13 +20,21 @@ from trimaran.storage.limits import (
 from trimaran.storage.lookup import find_queue, find_sweep
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
-from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo, QueueList, QueueQuery
+from trimaran.storage.operations.queues import (
+    GetQueue,
+    ListQueues,
+    QueueInfo,
+    QueueInfoWithLedger,
+    QueueList,
+    QueueQuery,
+)
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.placement import listed
 from trimaran.storage.records import Queue
 from trimaran.storage.roles import split_kind
 from trimaran.storage.rules import filter_indexes
+from trimaran.storage.work import ledgers
 from trimaran.storage.work.limiters import Limiter
 
 OLDEST_LOOKED_AT = 16
@@ -100,8 +108,8 @@ def is_unindexed(state: State, receive: Receive, next_id: int) -> bool:
     return filter_indexes.end_of_indexed(state, queue, filter_index) < next_id
 
 
-def _info(queue: Queue) -> QueueInfo:
-    return QueueInfo(
+def _info(state: State, queue: Queue) -> QueueInfo:
+    info = QueueInfo(
         queue.name,
         queue.settings,
         queue.created_ms,
@@ -115,6 +123,8 @@ def _info(queue: Queue) -> QueueInfo:
         counts=queue.counts,
         last_id=queue.next_id - 1,
     )
+    ledger = ledgers.read(state, queue)
+    return info if ledger is None else QueueInfoWithLedger(**msgspec.structs.asdict(info), ledger=ledger)
 
 
 def _info_with_filter_indexes(state: State, queue: Queue) -> QueueInfo:
@@ -126,7 +136,7 @@ def _info_with_filter_indexes(state: State, queue: Queue) -> QueueInfo:
             known.filter, known.filter_on, filter_index.used_ms, unindexed, filter_index.timed_out_id
         )
         infos.append(info)
-    return msgspec.structs.replace(_info(queue), filter_indexes=infos, oldest_ms=_oldest(state, queue)[0])
+    return msgspec.structs.replace(_info(state, queue), filter_indexes=infos, oldest_ms=_oldest(state, queue)[0])
 
 
 def _common_prefix(patterns: Sequence[str]) -> str:
@@ -157,7 +167,7 @@ def _list_queues(state: State, query: ListQueues) -> QueueList:
         if queues and bytes_left < 0:
             break
         queue = records.decode_queue(record)
-        info = _info(queue)
+        info = _info(state, queue)
         if query.oldest:
             oldest_ms, read_bytes = _oldest(state, queue)
             info = msgspec.structs.replace(info, oldest_ms=oldest_ms)

@@ -10,6 +10,7 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.filters.budget import Budget, Resumable, run_to_completion
 from trimaran.storage.filters.subscriptions import compile_subscriptions, find_topic
+from trimaran.storage.levels import BALANCES_LEVEL, read_level
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, RECEIVE_BYTES_MAX
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import MALFORMED, ROUTES_NOT_FOUND, TOPIC_NOT_FOUND, Refused
@@ -23,6 +24,7 @@ from trimaran.storage.operations.topics import (
     SubscriptionInfo,
     SubscriptionList,
     TopicInfo,
+    TopicInfoWithUnrouted,
     TopicList,
     TopicQuery,
     Verdict,
@@ -31,6 +33,7 @@ from trimaran.storage.operations.topics import (
 from trimaran.storage.placement import listed
 from trimaran.storage.records import Placed, Routed, Topic
 from trimaran.storage.roles import TOPICS
+from trimaran.storage.work import topic_counts
 from trimaran.storage.work.backup import skipped_ids
 from trimaran.storage.work.used_ids import skipped_by_topic
 
@@ -58,8 +61,12 @@ def answer(state: State, query: TopicQuery) -> Outcome:
 
 
 def _info(state: State, topic: Topic) -> TopicInfo:
-    published = topic.next_id - 1 - skipped_ids(state) - skipped_by_topic(state, topic.name)
-    return TopicInfo(topic.name, topic.fifo, topic.created_ms, topic.subscriptions, published, topic.labels)
+    counts = topic_counts.read(state, topic.name)
+    published = topic.next_id - 1 - skipped_ids(state) - skipped_by_topic(state, topic.name) - counts.duplicates
+    fields = topic.name, topic.fifo, topic.created_ms, topic.subscriptions, published, topic.labels
+    if read_level(state) < BALANCES_LEVEL:
+        return TopicInfo(*fields)
+    return TopicInfoWithUnrouted(*fields, counts.unrouted)
 
 
 def _topics(state: State, query: ListTopics) -> TopicList:

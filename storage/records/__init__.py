@@ -13,6 +13,8 @@ types may not, because stores of older releases are decoded with them.
     Vi BUCKET            UsedIds    the message ids that deleted queues and topics used; without BUCKET, in other shards
     Ve NAME              u64        how many message ids a topic has skipped, because deleted topics may have used them
     Vl NAME              Losses     the messages that a queue has lost recently
+    Vn NAME              Ledger     a queue's moves, which complete its counts to a balance
+    Vu NAME              TopicCounts  the messages of a topic that no queue has stored
     Vo NUMBER CHUNK      Origin     where the messages of a chunk were first sent, if they arrived by a move
     r NUMBER RANK (PLACE) CHUNK  -  a ready mark: the chunk with the first such key is received next (see below)
     g NUMBER GROUP CHUNK -          the chunks of a group, in order (see below)

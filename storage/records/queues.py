@@ -70,6 +70,33 @@ class Counts(msgspec.Struct, array_like=True):
     purged: int = 0
 
 
+class Ledger(msgspec.Struct, array_like=True):
+    """The counters that complete a queue's `Counts` to a balance. Written from level 13 on (`storage.work.ledgers`)."""
+
+    moved_in: int = 0
+    moved_out: int = 0
+    expired_kept: int = 0
+    """The part of `Counts.expired` that was not deleted, but moved to the dead-letter queue or kept as dead."""
+    before_upgrade: int = 0
+    """The net effect of the moves before level 13, which were not counted. It is negative if more messages left."""
+
+    def entered(self, counts: Counts) -> dict[str, int]:
+        """Return how many messages have entered the queue, by cause."""
+        return {"sent": counts.sent, "moved_in": self.moved_in, "before_upgrade": max(0, self.before_upgrade)}
+
+    def left(self, counts: Counts) -> dict[str, int]:
+        """Return how many messages have left the queue, by cause."""
+        return {
+            "acked": counts.acked,
+            "moved_out": self.moved_out,
+            "expired": counts.expired - self.expired_kept,
+            "cancelled": counts.cancelled,
+            "dropped": counts.dropped,
+            "purged": counts.purged,
+            "before_upgrade": max(0, -self.before_upgrade),
+        }
+
+
 class Queue(msgspec.Struct, array_like=True):
     """A queue: its settings, its message counts by state, and the due times of its timers."""
 
@@ -267,6 +294,7 @@ class MovedDedup(Dedup, frozen=True):
 decode_queue = msgspec.msgpack.Decoder(Queue).decode
 decode_consumer_filter = msgspec.msgpack.Decoder(ConsumerFilter).decode
 decode_activity = msgspec.msgpack.Decoder(Activity).decode
+decode_ledger = msgspec.msgpack.Decoder(Ledger).decode
 decode_losses = msgspec.msgpack.Decoder(Losses).decode
 decode_used_ids = msgspec.msgpack.Decoder(UsedIds).decode
 decode_group = msgspec.msgpack.Decoder(Group).decode

@@ -33,6 +33,14 @@ class Topic(msgspec.Struct, array_like=True):
     """The access key that created it."""
 
 
+class TopicCounts(msgspec.Struct, array_like=True):
+    """The messages of a topic that no queue has stored. Written from level 13 on (`storage.work.topic_counts`)."""
+
+    unrouted: int = 0
+    duplicates: int = 0
+    """Messages that the topic, or every queue that they reached, has discarded as duplicates."""
+
+
 class Subscription(msgspec.Struct, array_like=True, frozen=True):
     """Routes the messages of `topic` that match `pattern` and `filter` to `queue`. An empty filter matches all."""
 
@@ -122,6 +130,7 @@ decode_sealed_signing_keys = msgspec.msgpack.Decoder(list[SealedSigningKey]).dec
 decode_signing_key = msgspec.msgpack.Decoder(SigningKey).decode
 decode_original = msgspec.msgpack.Decoder(Original).decode
 decode_topic = msgspec.msgpack.Decoder(Topic).decode
+decode_topic_counts = msgspec.msgpack.Decoder(TopicCounts).decode
 decode_subscription = msgspec.msgpack.Decoder(Subscription).decode
 decode_strict_subscription = msgspec.msgpack.Decoder(StrictSubscription).decode
 decode_routes = msgspec.msgpack.Decoder(Routes).decode

@@ -12,7 +12,7 @@ from trimaran.storage.limits import EXPIRED_MOVES_MAX
 from trimaran.storage.records import DEAD, NO_EXTRAS, AgedLifetime, Chunk, DeadLetterInfo, Extras, Queue, Segment
 from trimaran.storage.rules.links import link
 from trimaran.storage.settings import QueueSettings
-from trimaran.storage.work import activity, forwards, history, lifetimes, origins, tracebacks, workflow_steps
+from trimaran.storage.work import activity, forwards, history, ledgers, lifetimes, origins, tracebacks, workflow_steps
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.interfaces import Work
 from trimaran.storage.work.ranks import rank_of
@@ -99,10 +99,12 @@ def expire(chunk: OpenChunk, segment: Segment) -> None:
     queue = chunk.queue
     queue.counts.expired += segment.count
     if queue.settings.on_expiry == "dead_letter" and _expired_before(segment) < EXPIRED_MOVES_MAX:
-        if move_to_dead_letters(chunk, segment, EXPIRED):
-            return
-        if chunk.work.level >= KEEP_DEAD_LEVEL and segment.due_ms != DEAD:
+        is_kept = move_to_dead_letters(chunk, segment, EXPIRED)
+        if not is_kept and chunk.work.level >= KEEP_DEAD_LEVEL and segment.due_ms != DEAD:
             _keep_dead(chunk, segment, EXPIRED)
+            is_kept = True
+        if is_kept:
+            ledgers.add(chunk.work.state, queue, expired_kept=segment.count)
             return
     history.note(chunk, segment.first, segment.count, history.EXPIRED)
     chunk.drop(segment, history.EXPIRED)
@@ -207,6 +209,8 @@ def move(
     ).sent_by(record.sender)
     link(work, (queue.name, target.name))
     activity.touch(work, target)
+    ledgers.add(work.state, queue, moved_out=count)
+    ledgers.add(work.state, target, moved_in=count)
     target.next_id += count
     target.bytes += sum(message_sizes(record, first, count))
     if ttl_ms:

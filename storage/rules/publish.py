@@ -28,7 +28,7 @@ import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.authorities import find_authority, interruption_of, of_route
-from trimaran.storage.levels import TOPIC_DEDUP_LEVEL
+from trimaran.storage.levels import BALANCES_LEVEL, TOPIC_DEDUP_LEVEL
 from trimaran.storage.limits import (
     PUBLISH_COPIES_MAX,
     PUBLISH_RUNS_MAX,
@@ -53,6 +53,7 @@ from trimaran.storage.rules.batches import PLAIN, Batch, EntryBlock, ParsedBlock
 from trimaran.storage.rules.send import place
 from trimaran.storage.rules.topics import find_subscription, is_compatible, needs_queue
 from trimaran.storage.rules.transactions import all_or_nothing
+from trimaran.storage.work import topic_counts
 from trimaran.storage.work.authorities import count_missed
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -122,6 +123,8 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
         return routed
     for name, lost in missed.items():
         count_missed(work.state, f"subscription:{topic.name}:{name}", lost)
+    if work.level >= BALANCES_LEVEL:
+        topic_counts.add(work.state, topic.name, count, routed, repeated)
     outcome = Published(topic.next_id, count, work.now_ms, routed)
     if repeats:
         earlier = topic_dedup.routes_of_originals(work, topic, repeats, Routes(count, work.now_ms, routed))

@@ -6,7 +6,7 @@ import msgspec
 
 from trimaran.storage import keys
 from trimaran.storage.authorities import of_dead_letters
-from trimaran.storage.levels import PUSH_LEVEL, USED_IDS_LEVEL
+from trimaran.storage.levels import BALANCES_LEVEL, PUSH_LEVEL, USED_IDS_LEVEL, read_level
 from trimaran.storage.limits import QUEUE_PAUSE_MS, QUEUES_MAX
 from trimaran.storage.operations.command import Done, level_of
 from trimaran.storage.operations.entry import Outcome
@@ -44,7 +44,7 @@ from trimaran.storage.rules.reordering import schedule_delays
 from trimaran.storage.rules.workflows.cleanup import queue_deleted
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.subscription_queues import is_subscription_queue
-from trimaran.storage.work import activity, authorities, limiters, owners, usage, used_ids
+from trimaran.storage.work import activity, authorities, ledgers, limiters, owners, usage, used_ids
 from trimaran.storage.work.numbers import first_message_id, queue_number
 from trimaran.storage.work.ranks import start_reranking
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -118,6 +118,9 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
             name, queue_number(work), settings, work.now_ms, first_id, history_from_id=first_id, owner=operation.owner
         )
         work.add_queue(queue)
+        # `work.level` would miss a raise earlier in this entry, which has given only the existing queues a ledger.
+        if read_level(work.state) >= BALANCES_LEVEL:
+            ledgers.start(work.state, queue)
         activity.start(work, queue, is_new=True)
         _record_owner(work, operation, None)
         authorities.record_creator(work.state, name, operation.actor)
@@ -199,6 +202,7 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
         used_ids.record(work.state, name, queue.next_id - first_message_id(work))
     work.state.delete(keys.name_key(name))
     work.state.delete(keys.LOSSES + name.encode())
+    ledgers.forget(work.state, queue)
     unlink(work, name)
     queue_deleted(work, name)
     remove_target(work, name)

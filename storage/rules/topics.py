@@ -45,7 +45,7 @@ from trimaran.storage.roles import admits
 from trimaran.storage.rules.links import unlink
 from trimaran.storage.rules.queues import delete_queue
 from trimaran.storage.subscription_queues import is_subscription_queue, subscription_queue
-from trimaran.storage.work import authorities, owners, usage, used_ids
+from trimaran.storage.work import authorities, owners, topic_counts, usage, used_ids
 from trimaran.storage.work.numbers import first_message_id, topic_number
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -116,6 +116,7 @@ def delete_topic(work: UnitOfWork, name: str) -> Outcome:
     if work.level >= USED_IDS_LEVEL:
         used_ids.end_topic(work.state, name, topic.next_id - first_message_id(work))
     work.state.delete(keys.topic_key(name))
+    topic_counts.forget(work.state, name)
     owners.forget_topic(work.state, name)
     authorities.forget_topic(work.state, name)
     unlink(work, name)

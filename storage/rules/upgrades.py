@@ -5,11 +5,12 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
-from trimaran.storage.levels import SEQUENCE_NUMBERS_LEVEL, UPGRADES_LEVEL, read_level
+from trimaran.storage.levels import BALANCES_LEVEL, SEQUENCE_NUMBERS_LEVEL, UPGRADES_LEVEL, read_level
 from trimaran.storage.lookup import find_migration
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.levels import AdoptMigration, CurrentLevel, RaiseLevel
 from trimaran.storage.records import Migration
+from trimaran.storage.work import ledgers
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -25,10 +26,17 @@ def raise_level(work: UnitOfWork, operation: RaiseLevel) -> CurrentLevel:
             work.state.put(keys.UPGRADE_TIME_KEY, keys.u64(work.now_ms))
         if level < SEQUENCE_NUMBERS_LEVEL <= operation.level and work.state.get(keys.SHARD_KEY) is not None:
             work.state.put(keys.SEQUENCE_TIME_KEY, keys.u64(work.now_ms))
+        if level < BALANCES_LEVEL <= operation.level:
+            _start_ledgers(work)
         level = operation.level
         work.state.put(keys.LEVEL_KEY, keys.u32(level))
         work.is_upgrade = True
     return CurrentLevel(level)
+
+
+def _start_ledgers(work: UnitOfWork) -> None:
+    for stored in [records.decode_queue(record) for _, record in work.state.scan(b"n")]:
+        ledgers.start(work.state, work.cached_queue(stored.name) or stored)
 
 
 def adopt_migration(work: UnitOfWork, operation: AdoptMigration) -> Done:

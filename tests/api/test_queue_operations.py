@@ -353,6 +353,7 @@ async def test_queue_reports_event_counts_and_the_age_of_the_oldest_ready_messag
         "lease_ended": 1,
         "given_up": 1,
         "cancelled": 1,
+        "moved_out": 1,
     }
     assert seen["oldest"] is None, "what is delayed does not wait for anybody"
     node.client.pass_time(10_000)

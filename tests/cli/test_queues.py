@@ -86,3 +86,17 @@ async def test_repeated_queue_create_reports_no_change(trimaran: Trimaran) -> No
     for changed in (True, False):
         code, output, _ = await trimaran("queues", "create", "mails", "--set", "attempts_max=3", "--json")
         assert (code, json.loads(output)["changed"]) == (0, changed)
+
+
+async def test_queue_show_prints_the_balance_in_one_line(node: Gateway, trimaran: Trimaran) -> None:
+    await trimaran("queues", "create", "jobs")
+    await ask(node, "POST", "/v1/queues/jobs/messages", {"messages": [{"body": "a"}, {"body": "b"}]})
+    await ask(node, "DELETE", "/v1/queues/jobs/messages/1")
+    assert "entered 2 (sent 2) - left 1 (deleted 1) = held 1" in (await trimaran("queues", "show", "jobs"))[1]
+
+
+async def test_topic_show_and_list_print_the_unrouted_messages(node: Gateway, trimaran: Trimaran) -> None:
+    await trimaran("topics", "create", "news")
+    await ask(node, "POST", "/v1/topics/news/messages", {"body": "a"})
+    assert "published 1, unrouted 1" in (await trimaran("topics", "show", "news"))[2]
+    assert (await trimaran("topics", "list"))[1].split()[-2:] == ["1", "1"]

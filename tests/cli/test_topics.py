@@ -56,7 +56,7 @@ async def test_topics_are_created_subscribed_tested_published_to_and_shown(
         assert "queue subscription message id duplicate" in " ".join(said.split())
         assert rows(said.partition("\n")[2]) == {"audit": ["all", "1", "no"], "german": ["g", "1", "no"]}
         assert (await trimaran("where", "orders", "1"))[1] == said
-        assert rows((await trimaran())[1]) == {"orders": ["no", "3", "1"]}
+        assert rows((await trimaran())[1]) == {"orders": ["no", "3", "1", "0"]}
 
         assert (await trimaran("unsubscribe", "orders", "all"))[0] == 0
         said = (await trimaran("publish", "orders", "x"))[1]

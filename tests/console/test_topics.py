@@ -67,3 +67,10 @@ async def test_topic_routing_test_shows_matches_of_other_pages_first(visitor: Vi
     assert "Test routing" in above
     assert "1 of 8 subscriptions would receive this message h-eu to jobs" in above
     assert re.findall(r"\w-(?:eu|us)", below) == ["b-us"]
+
+
+async def test_topic_page_counts_unrouted_messages_and_queue_page_balances_the_others(visitor: Visitor) -> None:
+    messages = [{"body": "b", "routing_key": key} for key in ("key.1", "Key.1", "Key.2")]
+    await ask(visitor.node, "POST", "/v1/topics/eu/messages", {"messages": messages})
+    assert re.search(r"published 3 unrouted \D+2 ", (await visitor.get("/topics/eu")).text)
+    assert "entered 1 (sent 1) - left 0 = held 1" in (await visitor.get("/queues/jobs")).text

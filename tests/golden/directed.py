@@ -141,6 +141,7 @@ def scripts() -> list[Script]:
     cases += (_senders, _authorities)
     cases += (_refused_and_repeated_runs, _selective_redrives, _bulk_changes)
     cases += (_default_dedup_and_replacements, _needed_queues, _moved_dedup_ids, _recreated_topic)
+    cases += (_ledgers,)
     cases += (_unlimited_retention, _used_ids)
     cases += (_workflow_digests, _declined_backups)
     cases += (_rate_windows, _changed_limits)
@@ -1043,6 +1044,22 @@ def _recreated_topic() -> Writer:
     for _ in range(2):
         log.do(topics.PutTopic("t"), Publish("t", 1, targets=[]), topics.DeleteTopic("t"))
     log.do(topics.PutTopic("t"))
+    return log
+
+
+def _ledgers() -> Writer:
+    log = Writer("moves before, during and after the raise that starts the ledgers")
+    log.do(RaiseLevel(12))
+    log.queue("dead")
+    log.queue("q", dead_letter_queue="dead", on_expiry="dead_letter")
+    log.send("q", 3)
+    log.do(Receive("q", 3, 1000, 1))
+    first, second, third = (Nack("q", [Claim(1, message_id, 1)], give_up=True) for message_id in (1, 2, 3))
+    log.do(first, RaiseLevel(13), second, queues.PutQueue("new", QueueSettings()))
+    log.do(third)
+    log.send("q", ttl_ms=1000)
+    log.after(2000)
+    log.do(queues.PurgeQueue("dead"), queues.DeleteQueue("new"))
     return log
 
 

@@ -103,6 +103,8 @@ STORED = {
     "record: emptied access": records.EmptiedAccessSummary,
     "record: activity": records.Activity,
     "record: losses": records.queues.Losses,
+    "record: ledger": records.queues.Ledger,
+    "record: topic counts": records.topics.TopicCounts,
     "record: used ids": records.queues.UsedIds,
     "record: chunk": records.Chunk,
     "record: strict subscription": records.topics.StrictSubscription,

@@ -11,6 +11,8 @@ import lmdb
 import pytest
 
 from tests.golden import archive, directory, symbols
+from tests.releases.data.session import Session
+from tests.releases.data.upgrade import finish
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
@@ -53,6 +55,30 @@ async def test_golden_directory_delivers_every_message_once(level, tmp_path):
     assert delivered["ordered"] == expected["ordered"]
     for name, bodies in expected.items():
         assert sorted(delivered[name]) == sorted(bodies)
+
+
+@pytest.mark.processes
+@pytest.mark.extended
+@pytest.mark.parametrize("level", RELEASED)
+async def test_golden_directory_balances_after_its_upgrade(level, tmp_path):
+    environment = archive.extract(directory.path_of(level), tmp_path)
+    cluster = directory.node_in(tmp_path)
+    cluster.nodes["n1"].environment |= environment
+    async with cluster:
+        await finish(Session(cluster, "n1"))
+        await cluster.ok("n1", "PUT", "/v1/queues/later-dead", {})
+        await cluster.ok("n1", "PUT", "/v1/queues/later-dead.fifo", {})
+        for queue in (await cluster.ok("n1", "GET", "/v1/queues"))["queues"]:
+            if not queue["ready"] or queue["queue"].startswith("later-dead"):
+                continue
+            path = f"/v1/queues/{queue['queue']}"
+            target = "later-dead.fifo" if queue["settings"]["fifo"] else "later-dead"
+            await cluster.ok("n1", "PATCH", f"{path}?confirm=true", {"dead_letter_queue": target})
+            for message in (await cluster.ok("n1", "POST", f"{path}/receive", {"max": 1}))["messages"]:
+                await cluster.ok("n1", "POST", f"{path}/nack", {"receipts": [message["receipt"]], "give_up": True})
+        balances = [queue["balance"] for queue in (await cluster.ok("n1", "GET", "/v1/queues"))["queues"]]
+    assert any(each["left_by"]["moved_out"] for each in balances)
+    assert [each for each in balances if each["entered"] - each["left"] != each["held"]] == []
 
 
 @pytest.mark.needs("node")

@@ -159,4 +159,7 @@ class Queue:
         while received := await self.receive(may_subscribe=False):
             await self.ack(received)
         await self.audit()
+        balance = (await self.client.request("GET", self.path)).get("balance")
+        if balance and balance["entered"] - balance["left"] != balance["held"]:
+            raise Violation(f"queue {self.name}: the counts do not balance: {balance}")
         return f"{self.name} still has messages {sorted(self.model.messages)}" if self.model.messages else ""

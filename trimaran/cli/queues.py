@@ -10,6 +10,7 @@ from typing import Annotated, Any, cast
 
 from cyclopts import App, Parameter
 
+from trimaran.api.input.balances import describe_balance
 from trimaran.api.input.losses import stored_count
 from trimaran.api.input.queue_settings import JSON_EXAMPLES, field_name, parse_queue_setting
 from trimaran.api.responses import LossOut, PurgedOut, QueueOut, QueuePutOut, RetriedNowOut
@@ -138,14 +139,15 @@ def set_settings(
 @queues.command
 @runner
 def show(client: Client, queue: Queue, /) -> Result:
-    """Show one queue's counts and settings.
+    """Show one queue's counts and settings, and its balance: what entered, minus what left, is what it holds.
 
     ```
     trimaran queues show orders
     ```
     """
     response = client.request("GET", path_of("queue", queue), returns=QueueOut)
-    return Result(response, lambda: print_fields(response))
+    balance = {"balance": describe_balance(response["balance"])} if "balance" in response else {}
+    return Result(response, lambda: print_fields({**response, **balance}))
 
 
 @queues.command

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Literal
 from urllib.parse import quote
 
 from cyclopts import App, Parameter, validators
@@ -25,6 +25,7 @@ from trimaran.cli.terminal.output import (
     UsageError,
     json_option,
     print_line,
+    print_stderr,
     print_table,
     printable,
 )
@@ -65,10 +66,10 @@ def list_(client: Client) -> Result:
 
 
 def _print_topics(found: list[TopicOut]) -> None:
-    columns: Final = ("topic", "fifo", "subscriptions", "published")
-    rows = ([topic[column] for column in columns] for topic in found)
+    columns = ("topic", "fifo", "subscriptions", "published", "unrouted")
+    rows = ([topic.get(column) for column in columns] for topic in found)
     empty = "There are no topics yet. Create one: trimaran topics create NAME"
-    print_table(columns, rows, numbers=("subscriptions", "published"), empty=empty)
+    print_table(columns, rows, numbers=columns[2:], empty=empty)
 
 
 @topics.command
@@ -94,7 +95,7 @@ def create(
 @topics.command
 @runner
 def show(client: Client, topic: Topic, /) -> Result:
-    """Show a topic's subscriptions.
+    """Show a topic's subscriptions, and how many messages were published and how many of those reached no queue.
 
     ```
     trimaran topics show orders
@@ -104,7 +105,13 @@ def show(client: Client, topic: Topic, /) -> Result:
     found = client.pages(path_of("topic", topic, "subscriptions"), "subscription", returns=SubscriptionOut)
     columns = ("subscription", "queue", "pattern", "filter", "on")
     empty = f"topic {printable(topic)} has no subscriptions: published messages are discarded"
-    return Result({**shown, "subscriptions": found}, lambda: print_table(columns, map(_row, found), empty=empty))
+
+    def print_topic() -> None:
+        print_table(columns, map(_row, found), empty=empty)
+        unrouted = f", unrouted {shown['unrouted']:,} (reached no queue)" if "unrouted" in shown else ""
+        print_stderr(f"published {shown['published']:,}{unrouted}")
+
+    return Result({**shown, "subscriptions": found}, print_topic)
 
 
 def _row(subscription: SubscriptionOut) -> list[object]:

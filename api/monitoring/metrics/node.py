@@ -12,6 +12,7 @@ from trimaran.api.monitoring.metrics.processes import process_metrics, request_m
 from trimaran.api.monitoring.metrics.queues import queue_metrics
 from trimaran.api.monitoring.metrics.replicas import position_metrics, replica_metrics, scrub_metrics, up_metrics
 from trimaran.api.monitoring.metrics.scrape import ReplicaScrape, Scrape
+from trimaran.api.monitoring.metrics.topics import topic_metrics
 from trimaran.api.native.admin.shards.formats import ShardChangeOut
 from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 
@@ -37,6 +38,7 @@ def node_metrics(scrape: Scrape) -> Iterator[Metric]:
     yield from of_replicas(replica_metrics)
     yield from of_replicas(scrub_metrics)
     yield from queue_metrics(scrape)
+    yield from topic_metrics(scrape)
     yield from _backup(scrape)
     data_shards = [each.shard for each in status.shards[1:]]
     yield from by_shard(((shard, _voters(status.replicas_of(shard))) for shard in data_shards), is_labelled=True)

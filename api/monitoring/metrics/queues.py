@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
 from heapq import nlargest
@@ -17,7 +18,6 @@ from trimaran.api.native.overview.queue_table import STATES
 from trimaran.api.native.problems.push import FAILING_STATES
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.operations.stuck import SKIPPING
-from trimaran.storage.records import Counts
 
 TOP = 20
 """The number of queues that each `trimaran_top_*` metric lists."""
@@ -35,7 +35,8 @@ def queue_metrics(scrape: Scrape) -> Iterator[Metric]:
     events = counters(
         "trimaran_queue_events",
         "Message events since the queue was created: sent, delivered, acked, nacked, lease_ended, expired, "
-        "given_up (dead-lettered), cancelled, dropped and purged. A change of leader does not reset them.",
+        "given_up (dead-lettered), cancelled, dropped, purged, and from level 13 moved_in and moved_out. "
+        "A change of leader does not reset them.",
         "queue",
         "event",
     )
@@ -44,8 +45,8 @@ def queue_metrics(scrape: Scrape) -> Iterator[Metric]:
             messages.add_metric([queue.queue, state], getattr(queue, state))
         sizes.add_metric([queue.queue], queue.bytes)
         ages.add_metric([queue.queue], _age_s(queue.oldest_ms, now_ms))
-        for event in Counts.__struct_fields__:
-            events.add_metric([queue.queue, event], getattr(queue.counts, event))
+        for event, count in queue.events.items():
+            events.add_metric([queue.queue, event], count)
     yield from (messages, sizes, ages, events)
     yield from _dead_letter_queues(scrape)
     exported = partial(gauge, "trimaran_queues_told", "Queues exported with per-queue metrics.")
@@ -69,8 +70,11 @@ def _totals(queues: list[QueueInfo]) -> Iterator[Metric]:
     for state in STATES:
         messages.add_metric([state], sum(map(attrgetter(state), queues)))
     events = gauges("trimaran_message_events", "Message events of all queues. Deleting a queue lowers them.", "event")
-    for event in Counts.__struct_fields__:
-        events.add_metric([event], sum(map(attrgetter(f"counts.{event}"), queues)))
+    totals = Counter[str]()
+    for queue in queues:
+        totals.update(queue.events)
+    for event, count in totals.items():
+        events.add_metric([event], count)
     yield from (messages, events)
 
 

@@ -7,8 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
+from operator import attrgetter
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -30,10 +34,11 @@ from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
 from trimaran.storage.operations.refusals import MOVED, Refused
 from trimaran.storage.operations.shards.operations import ListPart
+from trimaran.storage.operations.topics import ListTopics, TopicInfo, TopicList
 from trimaran.storage.placement import Routes
 
 QUEUES_MAX = 500
-"""Most queues of a shard with per-queue metrics, the first by name. More would make scrapes and storage too large."""
+"""Most queues, and most topics, of a shard with their own metrics: the first by name. More would be too large."""
 PAGE = 100
 """Queues read per query. The replica serves other requests between pages."""
 TIMEOUT_MS = 2000
@@ -53,6 +58,7 @@ class ReplicaScrape:
     is_copy: bool = False
     """Whether it is still copying the parent of its shard, whose queues and peers it then has."""
     queues: list[QueueInfo] = field(default_factory=list)
+    topics: list[TopicInfo] = field(default_factory=list)
 
     @property
     def is_leader(self) -> bool:
@@ -113,7 +119,7 @@ async def _read_replicas(
         shard_map = router.shard_map
         others = (_read_data_replica(name, client, timeout_ms) for name, client in router.own_replicas().items())
         replicas = [first, *sorted(await asyncio.gather(*others), key=lambda each: each.shard)]
-        are_current = await asyncio.gather(*(_read_queues(router, each, wanted, timeout_ms) for each in replicas))
+        are_current = await asyncio.gather(*(_read_lists(router, each, wanted, timeout_ms) for each in replicas))
         is_complete = (
             all(are_current) and router.shard_map.steps == shard_map.steps and not _is_founding(router, replicas)
         )
@@ -145,27 +151,47 @@ async def _read_data_replica(name: str, client: ShardClient, timeout_ms: int) ->
     return replica
 
 
-async def _read_queues(router: ShardRouter, replica: ReplicaScrape, wanted: ListQueues | None, timeout_ms: int) -> bool:
-    """Read a leader's queues into `replica`. Return False if the shard is in the middle of a split."""
+async def _read_lists(router: ShardRouter, replica: ReplicaScrape, wanted: ListQueues | None, timeout_ms: int) -> bool:
+    """Read a leader's queues and topics into `replica`. Return False if the shard is in the middle of a split."""
     replica.queues = []
-    after = ""
+    replica.topics = []
     if wanted is None or not replica.is_leader or replica.is_copy or (replica.shard == 0 and router.data_shards):
         return True
+    read = partial(_read_list, router, replica.shard, timeout_ms)
+    queues = msgspec.structs.replace(wanted, oldest=True)
+    topics = ListTopics(patterns=wanted.patterns)
+    is_current = await read(queues, attrgetter("queue"), replica.queues)
+    return is_current and await read(topics, attrgetter("topic"), replica.topics)
+
+
+async def _read_list(
+    router: ShardRouter,
+    shard: int,
+    timeout_ms: int,
+    wanted: ListQueues | ListTopics,
+    name_of: Callable[[Any], str],
+    found: list[Any],
+) -> bool:
+    """Add the first `QUEUES_MAX` items of a shard's list to `found`. Return False during a split."""
+    after = ""
     steps = len(router.shard_map.steps)
     routes = router.routes
-    while len(replica.queues) < QUEUES_MAX:
-        page = msgspec.structs.replace(wanted, after=after, limit=PAGE, oldest=True)
+    while len(found) < QUEUES_MAX:
+        page = msgspec.structs.replace(wanted, after=after, limit=PAGE)
         try:
             response = await router.read_local_in(
-                replica.shard, ListPart(steps, page, replica.shard) if steps else page, timeout_ms=timeout_ms
+                shard, ListPart(steps, page, shard) if steps else page, timeout_ms=timeout_ms
             )
         except ClusterError:
             break
         outcome = response.outcome
-        if not isinstance(outcome, QueueList) or not outcome.queues:
+        if not isinstance(outcome, QueueList | TopicList):
             return not (isinstance(outcome, Refused) and outcome.code == MOVED)
-        # A shard that is behind this gateway's map still lists the queues that have moved to another shard. Skip those.
-        replica.queues += [each for each in outcome.queues if routes.shard_of(each.queue) == replica.shard]
-        after = outcome.queues[-1].queue
-    del replica.queues[QUEUES_MAX:]
+        items = outcome.queues if isinstance(outcome, QueueList) else outcome.topics
+        if not items:
+            break
+        # A shard that is behind this gateway's map still lists the names that have moved to another shard. Skip those.
+        found += [each for each in items if routes.shard_of(name_of(each)) == shard]
+        after = name_of(items[-1])
+    del found[QUEUES_MAX:]
     return True

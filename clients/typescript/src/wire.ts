@@ -10,6 +10,17 @@ export interface components {
       max_ms?: number;
       jitter_percent?: number;
     };
+    Balance: {
+      entered: number;
+      left: number;
+      held: number;
+      entered_by: {
+        [key: string]: number;
+      };
+      left_by: {
+        [key: string]: number;
+      };
+    };
     Committed: {
       acked: number;
       nacked: number;
@@ -27,6 +38,8 @@ export interface components {
       cancelled: number;
       dropped: number;
       purged: number;
+      moved_in?: number;
+      moved_out?: number;
     };
     Dead: {
       attempts: number;
@@ -152,6 +165,7 @@ export interface components {
       backlog: number;
       oldest: string | null;
       counts: components["schemas"]["Counts"];
+      balance?: components["schemas"]["Balance"];
       last_id: number;
       old_default_retention?: boolean;
       active?: string;

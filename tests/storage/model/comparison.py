@@ -50,7 +50,7 @@ from trimaran.storage.operations.owners import ListOwners
 from trimaran.storage.operations.publish import Publish, Published, Target
 from trimaran.storage.operations.push.commands import ConfirmHttpSubscription, PutHttpSubscription
 from trimaran.storage.operations.push.queries import GetPushVersion, ListOrigins, ListPushTargets
-from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo, QueueList
+from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo, QueueInfoWithLedger, QueueList
 from trimaran.storage.operations.receive import MessageMetadata, Receive, Received
 from trimaran.storage.operations.redrive import ListRedrives, RedriveTasks
 from trimaran.storage.operations.refusals import RESULT_FORBIDDEN, Refused
@@ -72,6 +72,7 @@ from trimaran.storage.operations.topics import (
     PutTopic,
     SubscriptionList,
     TopicInfo,
+    TopicInfoWithUnrouted,
 )
 from trimaran.storage.operations.transactions import Committed, Transaction
 from trimaran.storage.queries.answer import answer
@@ -350,6 +351,11 @@ class ModelComparison(RuleBasedStateMachine):
             message.grouped or message.requeued for message in queue.messages
         ):  # otherwise `oldest_ms` is an estimate
             assert info.oldest_ms == queue.oldest_ms
+        assert isinstance(info, QueueInfoWithLedger) == (self.model.level >= 13)
+        if isinstance(info, QueueInfoWithLedger):
+            assert Counter(info.ledger.entered(info.counts)) == queue.arrivals
+            assert Counter(info.ledger.left(info.counts)) == queue.departures
+            info = QueueInfo(*msgspec.structs.astuple(info)[:-1])
         assert msgspec.structs.replace(info, filter_indexes=[], oldest_ms=0) == QueueInfo(
             name,
             queue.settings,
@@ -487,8 +493,10 @@ class ModelComparison(RuleBasedStateMachine):
             assert reported == Refused(refusals.TOPIC_NOT_FOUND)
             return
         subscriptions, labels = len(topic.subscriptions), topic.labels
-        published = topic.next_id - self.model.restores.first_id - topic.earlier_ids
+        published = topic.next_id - self.model.restores.first_id - topic.earlier_ids - topic.duplicates
         expected = TopicInfo(name, topic.fifo, topic.created_ms, subscriptions, published, labels)
+        if self.model.level >= 13:
+            expected = TopicInfoWithUnrouted(*msgspec.structs.astuple(expected), topic.unrouted)
         assert reported == expected
         listed, _ = answer(store, ListSubscriptions(name))
         assert isinstance(listed, SubscriptionList)

@@ -12,6 +12,7 @@ from tests.storage.model.workflow_invariants import check_workflows
 from trimaran.storage import keys, records
 from trimaran.storage.base.key_index import APPENDED
 from trimaran.storage.base.protocols import Store
+from trimaran.storage.levels import BALANCES_LEVEL, read_level
 from trimaran.storage.limits import KEY_BYTES
 from trimaran.storage.lookup import find_chunk, find_queue
 from trimaran.storage.operations.receive import Receive
@@ -23,7 +24,7 @@ from trimaran.storage.rules import quotas
 from trimaran.storage.rules.filter_indexes import find_filter_index
 from trimaran.storage.rules.schedules import has_alarm
 from trimaran.storage.subscription_queues import PENDING_PATTERN, is_subscription_queue
-from trimaran.storage.work import usage
+from trimaran.storage.work import ledgers, usage
 from trimaran.storage.work.bitmaps import bits_of, marked
 from trimaran.storage.work.segments import message_sizes, tally
 
@@ -168,6 +169,7 @@ def check_records(store: Store) -> None:
         assert queue.histories == len(gone)
         assert gone <= {keys.read_chunk_subject(key[1:])[1] for key, _ in of_queues(store, b"y", queues)}
         assert bool(queue.histories) <= bool(queue.history_due_ms)
+    check_balances(store, queues)
     check_filter_indexes(store, queues)
     check_lifetimes(store, queues)
     for key, _ in store.scan(keys.ORIGINS):
@@ -199,6 +201,7 @@ def check_records(store: Store) -> None:
         topic.number: topic for topic in map(records.decode_topic, (value for _, value in store.scan(keys.TOPICS)))
     }
     assert shard.topics == len(topics)
+    assert {key[2:].decode() for key, _ in store.scan(keys.TOPIC_COUNTS)} <= {each.name for each in topics.values()}
     check_push_targets(store, {queue.name for queue in queues.values()}, topics)
     for number, topic in topics.items():
         assert topic.subscriptions == sum(1 for _ in store.scan(keys.subscription_prefix(number)))
@@ -213,6 +216,15 @@ def check_records(store: Store) -> None:
     assert kinds[keys.TIMER_SESSION] == len(sessions)
     assert kinds[keys.TIMER_KEYS] == sum(1 for _ in store.scan(b"K"))
     assert kinds[keys.TIMER_ROUTES] == sum(bool(topic.routes_due_ms) for topic in topics.values())
+
+
+def check_balances(store: Store, queues: Mapping[int, records.Queue]) -> None:
+    """From level 13, exactly the existing queues have a ledger, and what entered minus what left is what each holds."""
+    balanced = list(queues.values()) if read_level(store) >= BALANCES_LEVEL else []
+    assert {key[2:].decode() for key, _ in store.scan(keys.LEDGERS)} == {queue.name for queue in balanced}
+    for queue in balanced:
+        ledger = ledgers.read(store, queue)
+        assert sum(ledger.entered(queue.counts).values()) - sum(ledger.left(queue.counts).values()) == queue.messages
 
 
 def timers_of_kind(store: Store, wanted: bytes) -> set[tuple[int, bytes]]:

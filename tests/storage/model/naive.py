@@ -150,6 +150,8 @@ class Naive:
             case SetCalendar():
                 return self.calendar.set(operation.offset_ms)
             case RaiseLevel():
+                for each in self.queues.values() if self.level < 13 <= operation.level else ():
+                    each.open_balance()
                 self.level = max(self.level, operation.level)
                 return CurrentLevel(self.level)
             case PutQueue():
@@ -241,6 +243,7 @@ class Naive:
                 fresh = Queue(queue.settings, queue.created_ms, queue.next_id, changed_ms=queue.changed_ms)
                 fresh.counts, fresh.activity, fresh.losses = queue.counts, queue.activity, queue.losses
                 fresh.counts.purged += count
+                fresh.arrivals, fresh.departures = queue.arrivals, queue.departures + Counter(purged=count)
                 fresh.ended = dict.fromkeys(range(1, queue.next_id), ("purged", self.now_ms, ""))
                 fresh.purged_ms, fresh.owner = self.now_ms, queue.owner
                 if self.level >= 13:
@@ -385,7 +388,8 @@ class Naive:
         queue.activity.start(queue, self.now_ms, is_new=True)
         return QueuePut(created=True, changed=True, dead_letter_queue_missing=stay)
 
-    def arrive(self, queue: Queue, message: Message) -> None:
+    def arrive(self, queue: Queue, message: Message, cause: str = "sent") -> None:
+        queue.arrivals[cause] += 1
         queue.next_id += 1
         message.grouped = queue.settings.groups and bool(message.options.group)
         queue.messages.append(message)
@@ -568,7 +572,7 @@ class Naive:
         moved.topic, moved.publish_id = message.topic, message.publish_id
         moved.traceback, moved.sender = message.traceback, message.sender
         moved.rank = rank(destination.settings, kept.priority, self.now_ms)
-        self.arrive(destination, moved)
+        self.arrive(destination, moved, "moved_in")
         self.links.join(*(name for name, each in self.queues.items() if each is queue or each is destination))
         destination.activity.use(self.now_ms)
         self.remove(queue, message, "moved", why)
@@ -590,6 +594,7 @@ class Naive:
             origin = message.origin_in(self.name_of(queue))
             self.removed.add((origin.queue, origin.message_id))
         queue.messages.remove(message)
+        queue.departures["moved_out" if what == "moved" else what] += 1
         queue.ended[message.message_id] = (what, self.now_ms, why)
         queue.had_key[message.message_id] = message.options.key
         self.touched(queue, message)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from collections import Counter
 from dataclasses import dataclass, field
 from fractions import Fraction
 
@@ -131,6 +132,9 @@ class Queue:
     filter_indexes: list[FilterIndex] = field(default_factory=list)
     indexing_step: int = 0
     counts: Counts = field(default_factory=Counts)
+    arrivals: Counter[str] = field(default_factory=Counter)
+    departures: Counter[str] = field(default_factory=Counter)
+    """The messages that have entered and left, by the causes of the queue's balance."""
     ended: dict[int, tuple[str, int, str]] = field(default_factory=dict)
     """The final state of each removed message, with its time and reason."""
     skipped: list[range] = field(default_factory=list)
@@ -157,6 +161,13 @@ class Queue:
     @property
     def dedup_window_ms(self) -> int:
         return self.settings.dedup_window_ms or self.lent_window_ms
+
+    def open_balance(self) -> None:
+        """At the raise to level 13, only the net effect of the earlier moves is known, and every expiry seems final."""
+        gain = self.arrivals.pop("moved_in", 0) - self.departures.pop("moved_out", 0)
+        gain += self.counts.expired - self.departures["expired"]
+        self.departures["expired"] = self.counts.expired
+        (self.arrivals if gain > 0 else self.departures)["before_upgrade"] = abs(gain)
 
     def count(self, state: str) -> int:
         return sum(message.state == state for message in self.messages)

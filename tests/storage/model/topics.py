@@ -33,6 +33,8 @@ class Topic:
     next_id: int = 1
     earlier_ids: int = 0
     """How many ids the deleted topics of the same name have used."""
+    unrouted: int = 0
+    duplicates: int = 0
     subscriptions: dict[str, PutSubscription] = field(default_factory=dict)
     needs_queue: dict[str, bool] = field(default_factory=dict)
     labels: dict[str, str] = field(default_factory=dict)
@@ -191,6 +193,10 @@ class Topics:
                 if (here := [placed for placed in each.placed if placed.first == position])
             ]
             topic.routes.append((topic.next_id + position, self.model.now_ms, alone))
+            if self.model.level >= 13 and not alone and position not in repeats:
+                topic.unrouted += 1
+            elif self.model.level >= 13 and all(placed.duplicate for each in alone for placed in each.placed):
+                topic.duplicates += 1
         outcome = Published(topic.next_id, count, self.model.now_ms, routed)
         if repeats:
             listed = [Repeat(*each) for each in repeats.items()]
