@@ -35,6 +35,8 @@ if TYPE_CHECKING:
         Unavailable,
     )
     from trimaran.client.messages import AsyncMessage
+    from trimaran.client.outgoing import Outgoing
+    from trimaran.client.queue_watch import QueueOutcome, QueueProgress
     from trimaran.client.queues import AsyncQueue
     from trimaran.client.redriven import Redriven
     from trimaran.client.schedules import AsyncSchedule
@@ -58,8 +60,11 @@ __all__ = [
     "LeaseLost",
     "Message",
     "NotFound",
+    "Outgoing",
     "Published",
     "Queue",
+    "QueueOutcome",
+    "QueueProgress",
     "Redriven",
     "RetryLater",
     "Schedule",
@@ -76,6 +81,8 @@ _MODULES = {
     "trimaran.client.client": ("AsyncClient",),
     "trimaran.client.credentials": ("TemporaryKey",),
     "trimaran.client.messages": ("AsyncMessage",),
+    "trimaran.client.outgoing": ("Outgoing",),
+    "trimaran.client.queue_watch": ("QueueOutcome", "QueueProgress"),
     "trimaran.client.queues": ("AsyncQueue",),
     "trimaran.client.redriven": ("Redriven",),
     "trimaran.client.schedules": ("AsyncSchedule",),

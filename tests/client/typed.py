@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import assert_type
 
-from trimaran import AsyncClient, AsyncMessage, Client, Message
+from trimaran import AsyncClient, AsyncMessage, Client, Message, Outgoing
 from trimaran.tasks import PREVIOUS, App, AsyncJob, Job
 
 
@@ -28,6 +28,10 @@ def blocking(client: Client) -> None:
     orders.send(Order("sloop"), delay="soon")  # type: ignore[arg-type]
     orders.send(Order("sloop"), dealy=60)  # type: ignore[call-arg]
     orders.send_batch(["sloop"])  # type: ignore[list-item]
+    orders.send_batch([Outgoing(Order("sloop"), group="ann"), Order("raft")], priority=9)
+    orders.send_batch([Outgoing("sloop")])  # type: ignore[arg-type]
+    Outgoing(Order("sloop"), grup="ann")  # type: ignore[call-arg]
+    assert_type(orders.wait_until_done(60, on_progress=print).dead, int)
     for message in orders.receive():
         with message.transaction() as transaction:
             assert_type(message, Message[Order])

@@ -37,7 +37,8 @@ trimaran receive orders --ack
 """
 
 EPILOGUE = """Exit codes: 0 success; 1 rejected or failed; 2 invalid usage or configuration; 3 nothing received;
-4 cluster unavailable; 5 `diff` found differences; 130 interrupted.
+4 cluster unavailable; 5 `diff` found differences; 6 `queues wait` found failed messages; 7 it timed out;
+130 interrupted.
 
 Credentials: TRIMARAN_KEY=ID:SECRET; or TRIMARAN_KEY_ID and TRIMARAN_TOKEN_FILE, to get temporary keys for an OIDC
 token; or else the saved key."""

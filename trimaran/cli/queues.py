@@ -14,6 +14,7 @@ from trimaran.api.input.balances import describe_balance
 from trimaran.api.input.losses import stored_count
 from trimaran.api.input.queue_settings import JSON_EXAMPLES, field_name, parse_queue_setting
 from trimaran.api.responses import LossOut, PurgedOut, QueueOut, QueuePutOut, RetriedNowOut
+from trimaran.cli.queue_wait import wait
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.existing import find, refuse_differences
 from trimaran.cli.terminal.options import Duration, one_value_each
@@ -44,6 +45,7 @@ queues = App(
     ```
     """,
 )
+queues.command(wait)
 
 
 @queues.default

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from types import TracebackType
@@ -14,6 +14,8 @@ from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import NotFound
 from trimaran.client.messages import AsyncMessage, AsyncTransaction, BaseMessage
 from trimaran.client.options import Changes, Duration, Options, PushOptions, Settings
+from trimaran.client.outgoing import Outgoing
+from trimaran.client.queue_watch import QueueOutcome, QueueProgress, QueueWatch
 from trimaran.client.queues import SECRET_OVERLAP_S, AsyncQueue
 from trimaran.client.receiver import Receiver
 from trimaran.client.redriven import Redriven
@@ -171,7 +173,7 @@ class Queue(Generic[T]):
         return message_ids(document["messages"])[0]
 
     def send_batch(
-        self, bodies: Iterable[T], *, idempotency_key: str | None = None, **options: Unpack[Options]
+        self, bodies: Iterable[T | Outgoing[T]], *, idempotency_key: str | None = None, **options: Unpack[Options]
     ) -> list[int]:
         """Send up to 1,000 messages atomically, and return their ids."""
         return LOOP.run(self.core.send_batch(bodies, idempotency_key=idempotency_key, **options))
@@ -275,6 +277,17 @@ class Queue(Generic[T]):
     ) -> dict[str, Any]:
         """Wait until a message is acked, removed or dead-lettered, and return its final state."""
         return LOOP.run(self.core.wait_for(message_id, key=key, timeout=timeout))
+
+    def wait_until_done(
+        self, timeout: Duration | None = None, *, on_progress: Callable[[QueueProgress], object] | None = None
+    ) -> QueueOutcome:
+        """Wait until the queue has no unfinished message. The result has the number of `dead` letters."""
+        watch = QueueWatch(self.core.client.nodes, self.name, timeout)
+        # The callback runs in the caller's thread, where it may use the client.
+        while isinstance(state := LOOP.run(watch.poll()), QueueProgress):
+            if on_progress is not None:
+                on_progress(state)
+        return state
 
     def pause(self) -> None:
         """Stop delivering messages. Sends are still accepted, and leased messages can still be acked."""

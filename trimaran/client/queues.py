@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Self, TypeVar, Unpack
 from urllib.parse import quote, urlencode
@@ -27,6 +27,8 @@ from trimaran.client.options import (
     encode_settings,
     milliseconds,
 )
+from trimaran.client.outgoing import Outgoing, encode_batch
+from trimaran.client.queue_watch import QueueOutcome, QueueProgress, QueueWatch
 from trimaran.client.receiver import Receiver
 from trimaran.client.redriven import Redriven
 from trimaran.client.sent import message_ids
@@ -120,21 +122,15 @@ class AsyncQueue(BaseQueue[T]):
         return await self._sends.submit(with_current_trace(message))
 
     async def send_batch(
-        self, bodies: Iterable[T], *, idempotency_key: str | None = None, **options: Unpack[Options]
+        self, bodies: Iterable[T | Outgoing[T]], *, idempotency_key: str | None = None, **options: Unpack[Options]
     ) -> list[int]:
         """Send up to 1,000 messages atomically, and return their ids in order.
 
-        The options apply to every message. So `dedup_id` and `unique` raise `ValueError` for several messages.
-        Arguments, results and errors are otherwise those of `send`.
+        To give a message options of its own, wrap its body in `Outgoing`. The options of the call are the defaults for
+        all messages. A `dedup_id` or `unique` key that several messages would share raises `ValueError`. Arguments,
+        results and errors are otherwise those of `send`.
         """
-        if isinstance(bodies, str | bytes | Mapping):
-            raise TypeError(f"send_batch takes a list of bodies, not {type(bodies).__name__}: for one body, call send")
-        messages = [self.codec.message(body, options) for body in bodies]
-        if len(messages) > 1 and (options.get("dedup_id") or options.get("unique")):
-            raise ValueError(
-                "dedup_id or unique would make every message a duplicate of the first: "
-                "give the batch an idempotency_key, or send each message with its own id"
-            )
+        messages = encode_batch(self.codec, bodies, options)
         return await self._post_messages(messages, idempotency_key) if messages else []
 
     async def receive_batch(
@@ -341,6 +337,32 @@ class AsyncQueue(BaseQueue[T]):
             message_id = result["message_id"]
             key = None
 
+    async def wait_until_done(
+        self, timeout: Duration | None = None, *, on_progress: Callable[[QueueProgress], object] | None = None
+    ) -> QueueOutcome:
+        """Wait until the queue has no ready, leased or delayed message, and no redrive or workflow will add one.
+
+        The access key needs the role `monitor` on the queue, and `viewer` on its dead-letter queue. Redrives and
+        workflows of queues that the key may not see are not waited for.
+
+        Args:
+            timeout: The longest time to wait. By default there is no limit.
+            on_progress: A function that is called about once a second, and more often at first.
+
+        Returns:
+            The number of `dead` letters, and whether the work has `succeeded`.
+
+        Raises:
+            TimeoutError: The queue is not done after `timeout`.
+            AccessDenied: The dead-letter queue may hold messages of this queue, and the key may not read it.
+            Unavailable: No node responded at first, or later for five minutes.
+        """
+        watch = QueueWatch(self.client.nodes, self.name, timeout)
+        while isinstance(state := await watch.poll(), QueueProgress):
+            if on_progress is not None:
+                on_progress(state)
+        return state
+
     async def pause(self) -> None:
         """Stop delivering messages. Sends are still accepted, and leased messages can still be acked."""
         await self.post("pause")
@@ -476,10 +498,19 @@ def _send_params(
 ) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the body of a send, and its trace context headers."""
     trace = current_trace()
-    if idempotency_key is not None and "traceparent" in messages[0].get("attributes", ()):
+    if idempotency_key is not None and "traceparent" in (own := _trace_of(messages[0])):
         # A retry has a different span, but must have an identical body. So send the trace context as headers, which
-        # the node copies to the messages.
-        attributes = dict(messages[0]["attributes"])
-        trace = {name: str(attributes.pop(name)) for name in TRACE_ATTRIBUTES if name in attributes}
-        messages = [message | {"attributes": attributes} for message in messages]
+        # the node copies to the messages that have none.
+        trace = own
+        messages = [_without_trace(each) if _trace_of(each) == trace else each for each in messages]
     return {"messages": messages}, trace
+
+
+def _trace_of(message: dict[str, Any]) -> dict[str, str]:
+    attributes = message.get("attributes", {})
+    return {name: str(attributes[name]) for name in TRACE_ATTRIBUTES if name in attributes}
+
+
+def _without_trace(message: dict[str, Any]) -> dict[str, Any]:
+    attributes = {name: value for name, value in message["attributes"].items() if name not in TRACE_ATTRIBUTES}
+    return message | {"attributes": attributes}

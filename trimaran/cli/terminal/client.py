@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import Any, Protocol, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast, overload
 from urllib.parse import quote, unquote
 
 from trimaran.cli.terminal.ca import ca_file, tls_context
@@ -17,6 +17,9 @@ from trimaran.client import errors
 from trimaran.client.background import in_background
 from trimaran.client.credentials import KEY_VARIABLE, TOKEN_FILE_VARIABLE
 from trimaran.common.advice import with_name_as_argument
+
+if TYPE_CHECKING:
+    from trimaran.client.nodes import Nodes
 
 RESPONSE_TIMEOUT_S = 30.0
 """Response timeout, in addition to a request's own wait. It is longer than a node holds any request."""
@@ -191,6 +194,16 @@ class Client:
             return in_background(
                 self._nodes.request(method, path, content, only_new=only_new, response_timeout_s=RESPONSE_TIMEOUT_S)
             ).document
+
+    @property
+    def nodes(self) -> Nodes:
+        """The connections, for a part of the Python client that a command passes to `run`."""
+        return self._nodes
+
+    def run(self, reads: Coroutine[Any, Any, _R], path: str) -> _R:
+        """Run a coroutine that reads the resource `path` through `nodes`. Raises `Refused` and `Unavailable`."""
+        with self._command_errors(path, "GET", None):
+            return in_background(reads)
 
     def post_single(self, path: str, content: Any, *, returns: type[_R]) -> _R:
         """Send a POST request, if possible over a plain socket, which saves the time that importing aiohttp takes.

@@ -39,6 +39,8 @@ class Exit(IntEnum):
     NOTHING_RECEIVED = 3
     UNAVAILABLE = 4
     DIFFERENT = 5
+    MESSAGES_FAILED = 6
+    TIMED_OUT = 7
     INTERRUPTED = 130
 
 

@@ -1,0 +1,55 @@
+"""`trimaran queues wait` against a cluster in the same process."""
+
+from __future__ import annotations
+
+import json
+import sys
+
+import pytest
+
+from trimaran.cli.main import run
+from trimaran.testing import InMemoryCluster
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def client(monkeypatch):
+    with InMemoryCluster() as client:
+        monkeypatch.setenv("TRIMARAN_URL", client.url)
+        yield client
+
+
+@pytest.mark.parametrize("holder", ["rows", "dead"])
+def test_queues_wait_tells_success_from_dead_letters_and_a_timeout(client, capsys, holder):
+    client.queue("dead").create()
+    rows = client.queue("rows").create(dead_letter_queue=None if holder == "rows" else holder)
+    rows.send("bad row")
+    assert run(["queues", "wait", "rows", "--timeout", "0"]) == 7
+    assert "1 ready" in capsys.readouterr().err
+    rows.receive_batch()[0].dead_letter()
+    assert run(["queues", "wait", "rows", "--json"]) == 6
+    assert json.loads(capsys.readouterr().out)["dead_in"] == {holder: 1}
+    assert run(["queues", "wait", "rows"]) == 6
+    summary, advice = capsys.readouterr().out.splitlines()
+    assert "1 dead letter" in summary
+    assert run(advice.partition("trimaran ")[2].split()) == 0
+    assert "bad row" in capsys.readouterr().out
+    client.queue(holder).redrive()
+    rows.receive_batch()[0].ack()
+    assert run(["queues", "wait", "rows"]) == 0
+    assert run(["queues", "wait", "rowz"]) == 1
+    assert 'Did you mean "rows"' in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_queues_wait_shows_its_progress_in_place_only_in_a_terminal(client, capsys, monkeypatch, is_terminal):
+    monkeypatch.setattr("trimaran.cli.queue_wait.PROGRESS_S", 0)
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
+    client.queue("rows").create(paused=True).send("row")
+    assert run(["queues", "wait", "rows", "--timeout", "100ms"]) == 7
+    output = capsys.readouterr()
+    assert not output.out
+    assert "1 left, 0 acked, the queue is paused" in output.err
+    assert ("\r" in output.err) == is_terminal
+    assert output.err.count("\n") == (1 if is_terminal else 2)

@@ -1,0 +1,90 @@
+"""Finds the redrives and workflows that will still put messages into a queue."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping
+from contextlib import suppress
+from typing import Any
+from urllib.parse import quote
+
+from trimaran.client.errors import NotFound
+from trimaran.client.nodes import Nodes
+
+
+async def read_queue(nodes: Nodes, queue: str, resource: str = "") -> dict[str, Any]:
+    """Get a queue, or a resource below it. The leader answers, so the response is current."""
+    document: dict[str, Any] = (await nodes.request("GET", f"/v1/queues/{quote(queue, safe='')}{resource}")).document
+    return document
+
+
+class PendingWork:
+    """The search for one queue. A redrive or a workflow can belong to any other queue, so each of them is asked."""
+
+    def __init__(self, nodes: Nodes, queue: str) -> None:
+        self._nodes = nodes
+        self._queue = queue
+        self._last_found_in = queue
+        """The queue to ask first, so that a long redrive or workflow does not cause a full search at each poll."""
+        self._pages: dict[tuple[str, str, str], int | None] = {}
+        """For each workflow, the first page of steps that may have a pending one; None if no page has."""
+
+    async def find(self, letters_in: str | None) -> str:
+        """Describe one pending redrive or workflow, or return "" if there is none.
+
+        `letters_in` names the dead-letter queue, if that may hold dead letters of this queue.
+        """
+        async for name, has_messages in self._candidates():
+            with suppress(NotFound):  # The queue or the workflow was deleted meanwhile.
+                if found := (has_messages and await self._redrive(name, letters_in)) or await self._workflow(name):
+                    self._last_found_in = name
+                    return found
+        return ""
+
+    async def _candidates(self) -> AsyncIterator[tuple[str, bool]]:
+        """Yield each queue that the access key may see, and whether it may have messages to redrive."""
+        yield self._last_found_in, True
+        after = ""
+        while page := (await self._nodes.request("GET", f"/v1/queues?after={quote(after)}")).document["queues"]:
+            for each in page:
+                if each["queue"] != self._last_found_in:
+                    yield each["queue"], bool(each["backlog"] or each["delayed"] or each["dead"])
+            after = page[-1]["queue"]
+
+    async def _redrive(self, source: str, letters_in: str | None) -> str:
+        for task in (await read_queue(self._nodes, source, "/redrive"))["tasks"]:
+            is_relevant = source in (self._queue, letters_in) or self._queue == task.get("to")
+            if task["state"] == "running" and is_relevant:
+                return f"redrive {task['task']} of {source} is running"
+        return ""
+
+    async def _workflow(self, owner: str) -> str:
+        newest = await read_queue(self._nodes, owner, "/workflows?limit=1")
+        if not (newest["workflows"] or "omitted" in newest):
+            return ""
+        for status in ("running", "failed"):
+            start: str | None = ""
+            while start is not None:
+                page = await read_queue(self._nodes, owner, f"/workflows?status={status}{start}")
+                if "omitted" in page and (owner, status) == (self._queue, "running"):
+                    return "a workflow is running that the access key may not see"
+                for workflow in page["workflows"]:
+                    if await self._has_pending_step(owner, workflow):
+                        return f"workflow {workflow['workflow']}:{owner} has steps to come"
+                start = f"&start={page['next']}" if "next" in page else None
+        return ""
+
+    async def _has_pending_step(self, owner: str, workflow: Mapping[str, Any]) -> bool:
+        counts = workflow["steps"]
+        # The other branches of a failed workflow continue for as long as they have steps that can run.
+        is_moving = workflow["status"] == "running" or counts["enqueued"] or counts["blocked"]
+        if not (is_moving and self._queue in workflow["queues"] and (counts["waiting"] or counts["blocked"])):
+            return False
+        key = (owner, workflow["workflow"], workflow["created"])
+        while (start := self._pages.get(key, 0)) is not None:
+            page = await read_queue(self._nodes, owner, f"/workflows/{workflow['workflow']}/steps?start={start}")
+            if any(
+                each.get("queue") == self._queue and each["state"] in ("waiting", "blocked") for each in page["steps"]
+            ):
+                return True
+            self._pages[key] = page.get("next")
+        return False

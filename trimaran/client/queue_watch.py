@@ -1,0 +1,208 @@
+"""Waits until a queue has no unfinished message, for `wait_until_done` and `trimaran queues wait`."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import deque
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from trimaran.client.errors import AccessDenied, Conflict, NotFound, TooManyRequests, Unavailable
+from trimaran.client.leases import now_s
+from trimaran.client.nodes import Nodes
+from trimaran.client.options import Duration, milliseconds
+from trimaran.client.pending_work import PendingWork, read_queue
+
+FIRST_PAUSE_S = 0.02
+PAUSE_S_MAX = 1.0
+LAST_POLL_S = 5.0
+"""How long a poll may continue after the timeout. So a timeout of 0 still checks the queue once."""
+OUTAGE_S = 300.0
+"""How long the nodes may fail to respond before the wait ends. That allows a reboot."""
+RATE_WINDOW_S = 30.0
+IDLE_S = 3.0
+"""How long ready messages must go undelivered before the consumers are checked."""
+_STATE = ("created", "last_id", "ready", "leased", "delayed", "dead", "counts")
+
+
+@dataclass(frozen=True)
+class QueueProgress:
+    """The state of a queue that is not done yet.
+
+    Attributes:
+        ready: The number of messages that wait for a consumer.
+        leased: The number of messages that are being processed.
+        delayed: The number of messages that wait for a retry, or for their delivery time.
+        acked: The number of messages that were acked since the wait began.
+        seconds_left: An estimate from the last 30 seconds; None if the queue is not shrinking.
+        waiting_for: Why the queue is not moving or not done, in words; empty if no cause is known.
+    """
+
+    ready: int
+    leased: int
+    delayed: int
+    acked: int
+    seconds_left: float | None
+    waiting_for: str
+
+    @property
+    def unfinished(self) -> int:
+        """The number of ready, leased and delayed messages."""
+        return self.ready + self.leased + self.delayed
+
+    def __str__(self) -> str:
+        counts = f"{self.ready:,} ready, {self.leased:,} leased, {self.delayed:,} delayed"
+        return f"{counts}; {self.waiting_for}" if self.waiting_for else counts
+
+
+@dataclass(frozen=True)
+class QueueOutcome:
+    """How the work of a queue has ended.
+
+    Attributes:
+        dead: The number of the queue's dead letters, including those from before the wait.
+        dead_in: That number for each queue that holds some: the queue itself, or its dead-letter queue.
+        expired: The number of messages that expired during the wait.
+        dropped: The number of messages that were dropped during the wait, because the queue was full.
+        purged: The number of messages that were purged during the wait.
+    """
+
+    dead: int
+    dead_in: dict[str, int]
+    expired: int
+    dropped: int
+    purged: int
+
+    @property
+    def succeeded(self) -> bool:
+        """Whether there is no dead letter, and no message expired, was dropped or was purged."""
+        return not (self.dead or self.expired or self.dropped or self.purged)
+
+
+class QueueWatch:
+    """One wait for a queue. Call `poll` until it returns the outcome."""
+
+    def __init__(self, nodes: Nodes, queue: str, timeout: Duration | None) -> None:
+        self._nodes = nodes
+        self._queue = queue
+        self._until_s = math.inf if timeout is None else now_s() + milliseconds(timeout) / 1000
+        self._pending = PendingWork(nodes, queue)
+        self._first: dict[str, Any] = {}
+        self._latest: dict[str, Any] = {}
+        self._last_progress: QueueProgress | None = None
+        self._pause_s = FIRST_PAUSE_S
+        self._outage_began_s = math.inf
+        self._delivered_s = now_s()
+        self._samples: deque[tuple[float, int]] = deque()
+        """Recent times, each with the number of unfinished messages."""
+
+    async def poll(self) -> QueueProgress | QueueOutcome:
+        """Read the queue, after a pause unless it is the first time. Raises `TimeoutError` and the client's errors."""
+        if self._last_progress is not None:
+            if now_s() >= self._until_s:
+                raise TimeoutError(f"queue {self._queue} is not done: {self._last_progress}")
+            await asyncio.sleep(min(self._pause_s, self._until_s - now_s()))
+            self._pause_s = min(1.5 * self._pause_s, PAUSE_S_MAX)
+        try:
+            left_s = max(0, self._until_s - now_s())
+            async with asyncio.timeout(None if left_s == math.inf else left_s + LAST_POLL_S):
+                state = await self._check()
+            self._outage_began_s = math.inf
+        except TimeoutError:
+            raise TimeoutError(f"the cluster did not say in time whether queue {self._queue} is done") from None
+        except (Unavailable, TooManyRequests):
+            self._outage_began_s = min(self._outage_began_s, now_s())
+            if not self._first or now_s() - self._outage_began_s > OUTAGE_S:
+                raise
+            state = self._progress("the cluster is not responding")
+        if isinstance(state, QueueProgress):
+            self._last_progress = state
+        return state
+
+    async def _check(self) -> QueueProgress | QueueOutcome:
+        info = await self._read()
+        if info["backlog"] or info["delayed"]:
+            return self._progress(await self._obstacle(info))
+        has_moved_letters = info["counts"]["given_up"] > info["dead"]
+        letters_in = info["settings"]["dead_letter_queue"] if has_moved_letters else None
+        if pending := await self._pending.find(letters_in):
+            return self._progress(pending)
+        dead_in = {self._queue: info["dead"]}
+        if letters_in:
+            dead_in[letters_in] = await self._count_letters(letters_in)
+        # These requests read at different times. They describe one state only if no message has come or gone meanwhile.
+        again = await self._read()
+        if any(again[name] != info[name] for name in _STATE):
+            return self._progress("")
+        return QueueOutcome(
+            dead=sum(dead_in.values()),
+            dead_in={name: count for name, count in dead_in.items() if count},
+            expired=self._increase("expired"),
+            dropped=self._increase("dropped"),
+            purged=self._increase("purged"),
+        )
+
+    async def _read(self) -> dict[str, Any]:
+        info = await read_queue(self._nodes, self._queue)
+        self._first = self._first or info
+        if info["created"] != self._first["created"]:
+            detail = f"queue {self._queue} was deleted with its messages during the wait, and created again"
+            raise Conflict(409, {"type": "queue-replaced", "detail": detail})
+        if self._latest and info["counts"]["delivered"] != self._latest["counts"]["delivered"]:
+            self._delivered_s = now_s()
+        self._latest = info
+        self._samples.append((now_s(), info["backlog"] + info["delayed"]))
+        while self._samples[0][0] < self._samples[-1][0] - RATE_WINDOW_S:
+            self._samples.popleft()
+        return info
+
+    def _increase(self, counter: str) -> int:
+        return int(self._latest["counts"][counter] - self._first["counts"][counter])
+
+    def _progress(self, waiting_for: str) -> QueueProgress:
+        earlier_s, earlier = self._samples[0]
+        latest_s, left = self._samples[-1]
+        is_shrinking = left < earlier and not waiting_for
+        seconds_left = left * (latest_s - earlier_s) / (earlier - left) if is_shrinking else None
+        info = self._latest
+        acked = self._increase("acked")
+        return QueueProgress(info["ready"], info["leased"], info["delayed"], acked, seconds_left, waiting_for)
+
+    async def _obstacle(self, info: dict[str, Any]) -> str:
+        """Say why the queue's messages are not being processed, or return "" if no cause is known."""
+        if info["leased"]:
+            return ""
+        if info["settings"]["paused"]:
+            return "the queue is paused"
+        if info["ready"] and now_s() - self._delivered_s < IDLE_S:
+            return ""
+        try:
+            if info["ready"] and not (await read_queue(self._nodes, self._queue, "/waiting"))["waiting"]:
+                return "no consumer is asking for messages"
+            if info["delayed"]:
+                soonest = (await read_queue(self._nodes, self._queue, "/browse?state=delayed&limit=1"))["messages"]
+                return f"the next delayed message is due at {soonest[0]['due']}" if soonest else ""
+        except AccessDenied:
+            return "no message is being delivered"
+        return "a limit or a filter keeps the messages from the consumers"
+
+    async def _count_letters(self, holder: str) -> int:
+        """Count this queue's messages in its dead-letter queue, which other queues may use too."""
+        count = 0
+        try:
+            with suppress(NotFound):
+                info = await read_queue(self._nodes, holder)
+                page = {"complete": not (info["backlog"] or info["delayed"] or info["dead"]), "after": 0}
+                while not page["complete"]:
+                    resource = f"/dead-letters?group_by=reason_type&after={page['after']}"
+                    page = found = await read_queue(self._nodes, holder, resource)
+                    count += sum(each["count"] for each in found["groups"] if each["queue"] == self._queue)
+        except AccessDenied as denied:
+            title = f"Queue {self._queue} has no unfinished message, but its dead letters in {holder} cannot be counted"
+            remedy = f"Wait with an access key that has the role viewer on {holder}"
+            raise AccessDenied(
+                denied.status, denied.problem | {"title": title, "detail": "", "remedy": remedy}
+            ) from None
+        return count
