@@ -91,6 +91,12 @@ async def _stop_in_memory_shards() -> int:
 
 
 @pytest.fixture(scope="module", autouse=True)
+def own_state_folder(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Keep the positions of `send --file` out of the user's home."""
+    os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.getbasetemp() / "state" / os.urandom(8).hex())
+
+
+@pytest.fixture(scope="module", autouse=True)
 def no_cluster_left_running() -> Iterator[None]:
     """Fail a module that leaves an `InMemoryCluster` ticking in the background thread, which outlives the module."""
     yield

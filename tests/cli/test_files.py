@@ -9,8 +9,8 @@ import pytest
 
 from tests.api.validated_requests import ask
 from tests.cli.test_input import bodies, node, queue, trimaran
+from trimaran.cli.load import command, spool
 from trimaran.cli.messages import send
-from trimaran.cli.terminal import file_sender
 from trimaran.cli.terminal.client import Client
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.send import Sent
@@ -23,8 +23,9 @@ DOUBLE_SPACED = "\n\n".join(NUMBERS).encode()
 
 
 @pytest.fixture
-def small_batches(monkeypatch):
-    monkeypatch.setattr(file_sender, "BATCH_MESSAGES_MAX", 10)
+def small_batches(monkeypatch, tmp_path):
+    monkeypatch.setattr(spool, "BATCH_MESSAGES_MAX", 10)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
 
 
 async def test_send_file_with_an_oversized_line_sends_nothing(node, trimaran):
@@ -64,21 +65,21 @@ async def test_send_file_retries_or_names_an_unconfirmed_batch(node, trimaran, s
         return reply
 
     monkeypatch.setattr(node.client, "submit", lose_second_response)
-    monkeypatch.setattr(file_sender, "RETRY_TIMEOUT_S", 30 if retries else 0)
+    monkeypatch.setattr(command, "RETRY_TIMEOUT_S", 30 if retries else 0)
     code, _, error = await trimaran(*SEND, stdin=DOUBLE_SPACED)
     assert (code, await bodies(node)) == ((0, NUMBERS) if retries else (4, NUMBERS[:20]))
     assert len(sends) == 4 if retries else "sent 10 messages to q.\nLines 21 to 39 were not confirmed" in error
 
 
 async def test_send_file_reports_its_position_when_interrupted(node, small_batches, tmp_path, capsys, monkeypatch):
-    request = Client.request
+    request = Client.post_repeatably
 
-    def interrupt(client, method, path, content=None, **options):
-        if content and content["messages"][0]["body"] == "20":
+    def interrupt(client, path, content, key, **options):
+        if b'"20"' in bytes(content["messages"][0]):
             raise KeyboardInterrupt
-        return request(client, method, path, content, **options)
+        return request(client, path, content, key, **options)
 
-    monkeypatch.setattr(Client, "request", interrupt)
+    monkeypatch.setattr(Client, "post_repeatably", interrupt)
     (tmp_path / "f").write_bytes(DOUBLE_SPACED)
     with pytest.raises(KeyboardInterrupt):
         await asyncio.to_thread(send, "q", file=tmp_path / "f", url=f"127.0.0.1:{node.port}")
@@ -90,8 +91,8 @@ async def test_send_file_reports_its_position_when_interrupted(node, small_batch
 async def test_send_file_finishes_after_the_reader_of_its_output_exits(node):
     reading, writing = os.pipe()
     os.close(reading)
-    command = (sys.executable, "-m", "trimaran.cli.main", *SEND, "--json", "--url", f"127.0.0.1:{node.port}")
-    process = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.PIPE, stdout=writing)
+    program = (sys.executable, "-m", "trimaran.cli.main", *SEND, "--json", "--url", f"127.0.0.1:{node.port}")
+    process = await asyncio.create_subprocess_exec(*program, stdin=asyncio.subprocess.PIPE, stdout=writing)
     os.close(writing)
     await process.communicate(b"x\n" * 1001)
     assert (process.returncode, (await ask(node, "GET", "/v1/queues/q"))["ready"]) == (0, 1001)
@@ -116,19 +117,15 @@ async def test_send_file_without_a_byte_order_mark_needs_its_encoding_named(node
     assert await bodies(node) == " ".join(texts).split()
 
 
-async def test_send_file_trusts_a_byte_order_mark_and_warns_of_probable_mistakes(node, trimaran):
+async def test_send_file_trusts_a_byte_order_mark_and_refuses_probable_mistakes(node, trimaran):
     assert (await trimaran(*SEND, "--encoding", "cp1252", stdin="Käse".encode("utf-8-sig")))[2] == ""
     assert await bodies(node) == ["Käse"]
     mixed = "Käse\n".encode("cp1252") + "Käse\n".encode()
-    assert "line 2 of standard input looks like UTF-8" in (await trimaran(*SEND, "--encoding=cp1252", stdin=mixed))[2]
-    assert "one JSON document" in (await trimaran(*SEND, stdin=b'[\n {"a": 1}\n]\n'))[2]
+    assert "line 2 looks like UTF-8" in (await trimaran(*SEND, "--encoding=cp1252", stdin=mixed))[2]
+    assert "JSON document" in (await trimaran(*SEND, stdin=b'[\n {"a": 1}\n]\n'))[2]
+    assert await bodies(node) == ["Käse"]
     for lines in (b"\n[1]\n\n", b"[1]\n[2]\n"):
         assert (await trimaran(*SEND, stdin=lines))[2] == ""
-
-
-async def test_send_file_warns_of_a_line_in_jsonl_that_is_not_json(trimaran, tmp_path):
-    (tmp_path / "f.jsonl").write_text('{"a": 1}\n\n// exported today\n')
-    assert "warning: line 3 " in (await trimaran("send", "q", "--file", str(tmp_path / "f.jsonl")))[2]
 
 
 def steps(value, queue="q"):

@@ -11,9 +11,7 @@ from cyclopts import Parameter, validators
 
 from trimaran.api.input.text import nonblank_lines
 from trimaran.api.responses import DeliveredOut, ReceivedOut, ResultsOut, SentOut
-from trimaran.cli.terminal.body_file import BodyFile
-from trimaran.cli.terminal.client import Client, Connect, explaining_unknown_outcome, path_of
-from trimaran.cli.terminal.file_sender import RETRY_TIMEOUT_S, FileSender
+from trimaran.cli.terminal.client import RETRY_TIMEOUT_S, Client, Connect, explaining_unknown_outcome, path_of
 from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath, read_text
 from trimaran.cli.terminal.messages import as_message, describe_sent, read_attributes, read_body, show_message
 from trimaran.cli.terminal.options import Duration
@@ -52,15 +50,26 @@ def send(
     *,
     file: Annotated[
         UserPath | None,
-        Parameter(allow_leading_hyphen=True, help="Send each non-blank line as a message; - is standard input."),
+        Parameter(allow_leading_hyphen=True, help="Send each line or row as a message; - is standard input."),
     ] = None,
+    format_: Annotated[
+        Literal["lines", "jsonl", "csv", "messages"] | None,
+        Parameter(name="--format", help="What --file holds: any lines, JSON lines, a table, or listed messages."),
+    ] = None,
+    delimiter: Annotated[
+        str, Parameter(help="The CSV delimiter, if the file leaves it open: a character, or tab.")
+    ] = "",
+    group_from: Annotated[str | None, Parameter(help="The column or JSON member that holds the group.")] = None,
+    key_from: Annotated[str | None, Parameter(help="The column or JSON member that holds the key.")] = None,
+    dedup_id_from: Annotated[str | None, Parameter(help="The column or JSON member that holds the dedup id.")] = None,
     encoding: Annotated[
         str, Parameter(help="Encoding of --file, such as cp1252. binary sends every line unchanged.")
     ] = "",
     from_line: Annotated[
         int | None,
-        Parameter(validator=validators.Number(gte=1), help="Start at this line of --file, to continue a stopped send."),
+        Parameter(validator=validators.Number(gte=1), help="Start at this line of --file."),
     ] = None,
+    start_over: Annotated[bool, Parameter(help="Send --file anew, although an earlier send of it stopped.")] = False,
     attribute: Annotated[tuple[str, ...], Parameter(alias="-a", help="An attribute as NAME=VALUE; repeatable.")] = (),
     delay: Annotated[Duration | None, Parameter(help="Deliver after this delay: 30s, 5m, 12h, 7d.")] = None,
     at: Annotated[str | None, Parameter(help="Deliver at this time: 2030-01-31T08:00:00Z.")] = None,
@@ -75,7 +84,7 @@ def send(
     """Send a message, or a file of them. The options apply to every message.
 
     When it returns, the messages are on the disks of a majority of the replicas. A file is checked before any of it is
-    sent. If the command still stops halfway, it says which lines were stored.
+    sent. If the command still stops halfway, repeat it to continue.
 
     ```
     trimaran send orders "one sloop, two oars"
@@ -86,16 +95,26 @@ def send(
     trimaran send orders -- --a-body-that-looks-like-a-flag
     trimaran send photos - < cat.jpg
     trimaran send orders --file orders.jsonl
+    trimaran send orders --file orders.csv --format csv --group-from customer
     ```
 
     With --json, one line for each message: its id and its time.
     """
     if (body is None) == (file is None):
         raise UsageError("give either a body (- for standard input) or --file")
-    if file is None and from_line is not None:
-        raise UsageError("--from-line needs --file")
-    if file is None and encoding:
-        raise UsageError("--encoding needs --file")
+    file_flags = {
+        "--format": format_,
+        "--delimiter": delimiter or None,
+        "--group-from": group_from,
+        "--key-from": key_from,
+        "--dedup-id-from": dedup_id_from,
+        "--encoding": encoding or None,
+        "--from-line": from_line,
+        "--start-over": start_over or None,
+    }
+    for flag, value in file_flags.items():
+        if file is None and value is not None:
+            raise UsageError(f"{flag} needs --file")
     given = {
         "attributes": read_attributes(attribute) or None,
         "delay_ms": delay,
@@ -109,7 +128,14 @@ def send(
     }
     options = {name: value for name, value in given.items() if value is not None}
     if file is not None:
-        FileSender(connect, queue, BodyFile(file, encoding, from_line or 1), options, json=json).run()
+        # Imported here, so that the send of one message starts sooner.
+        from trimaran.cli.load.command import send_file
+        from trimaran.cli.load.options import LoadOptions
+
+        named = {"group": group_from, "key": key_from, "dedup_id": dedup_id_from}
+        columns = {option: name for option, name in named.items() if name is not None}
+        load = LoadOptions(format_, encoding, delimiter, from_line, start_over, columns, options)
+        send_file(connect, queue, file, load, json=json)
         return Exit.DONE
     request = {"messages": [as_message(read_body(body or "")) | options]}
     advice = (

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 RESPONSE_TIMEOUT_S = 30.0
 """Response timeout, in addition to a request's own wait. It is longer than a node holds any request."""
+RETRY_TIMEOUT_S = 30.0
+"""How long a command that runs for long retries a request, to outlast a restart or a request quota."""
 _R = TypeVar("_R")
 
 
@@ -144,6 +146,8 @@ class Client:
         except ValueError as error:
             raise UsageError(f"--url {error}") from error
         self.urls = self._nodes.urls
+        self.key_id = used.partition(":")[0] if isinstance(used, str) else os.urandom(8).hex()
+        """Identifies the access key. It is random for a temporary key, which no other client shares."""
 
     @overload
     def request(
@@ -219,6 +223,14 @@ class Client:
             if "/." not in self.urls[0] + path and connection.open(self.urls[0]):
                 return cast(_R, self._nodes.perform_blocking(request, connection))
             return cast(_R, in_background(self._nodes.perform(request)).document)
+
+    def post_repeatably(self, path: str, content: Any, idempotency_key: str, *, returns: type[_R]) -> _R:
+        """Send a POST request under the caller's idempotency key. Raises `Refused` and `Unavailable`."""
+        with self._command_errors(path, "POST", content):
+            request = self._nodes.request(
+                "POST", path, content, idempotency_key=idempotency_key, response_timeout_s=RESPONSE_TIMEOUT_S
+            )
+            return cast(_R, in_background(request).document)
 
     def pages(self, path: str, key: str, *, returns: type[_R]) -> list[_R]:
         """Fetch all pages of a list, whose entries have the type `returns`. `key` is the field that names an entry."""

@@ -1,0 +1,126 @@
+"""A stopped `send --file` continues without duplicates or gaps, or refuses to guess."""
+
+import re
+from contextlib import closing
+from itertools import count
+
+import pytest
+
+from tests.api.validated_requests import ask
+from tests.cli.test_files import NUMBERS, small_batches
+from tests.cli.test_input import bodies, node, queue, trimaran
+from trimaran.cli.load import progress, resume
+from trimaran.cli.load.journal import Journal
+from trimaran.cli.terminal.client import Client
+
+__all__ = ["node", "queue", "small_batches", "trimaran"]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("queue", "small_batches")]
+
+
+class Killed(BaseException):
+    """Ends the command without a chance to record anything."""
+
+
+@pytest.fixture
+def file(tmp_path):
+    (tmp_path / "f").write_text("\n".join(NUMBERS))
+    return tmp_path / "f"
+
+
+@pytest.fixture
+def send(trimaran, file):
+    return lambda *flags: trimaran("send", "q", "--file", str(file), *flags)
+
+
+@pytest.fixture
+def kill(send, monkeypatch):
+    async def in_second_batch(*flags, is_stored):
+        post, calls = Client.post_repeatably, count(1)
+
+        def post_or_die(*arguments, **options):
+            is_last = next(calls) == 2
+            response = post(*arguments, **options) if is_stored or not is_last else None
+            if is_last:
+                raise Killed
+            return response
+
+        monkeypatch.setattr(Client, "post_repeatably", post_or_die)
+        with pytest.raises(Killed):
+            await send(*flags)
+
+    return in_second_batch
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+@pytest.mark.parametrize("is_late", [True, False])
+async def test_killed_send_continues_when_repeated(node, send, kill, monkeypatch, tmp_path, is_stored, is_late):
+    await kill("--from-line", "2", is_stored=is_stored)
+    await ask(node, "POST", "/v1/queues/q/messages", {"body": "other"})
+    if is_late:
+        monkeypatch.setattr(resume, "REPEATABLE_S", 0)
+    code, output, error = await send("--from-line", "2")
+    assert (code, output, "continuing" in error) == (0, "sent 24 messages to q\n", True)
+    assert [body for body in await bodies(node) if body != "other"] == NUMBERS[1:]
+    assert not list((tmp_path / "state" / "trimaran").iterdir())
+
+
+async def test_late_send_names_a_batch_that_left_no_evidence(node, trimaran, send, kill, monkeypatch):
+    await kill(is_stored=True)
+    await trimaran("receive", "q", "--max", "20", "--ack")
+    monkeypatch.setattr(resume, "REPEATABLE_S", 0)
+    code, _, error = await send()
+    assert (code, "Lines 11 to 20" in error, await bodies(node)) == (1, True, [])
+    await send(*re.findall(r"--from-line \d+", error)[-1].split())
+    assert await bodies(node) == NUMBERS[20:]
+
+
+async def test_interrupted_send_confirms_its_last_batch(node, trimaran, send, monkeypatch):
+    post, calls = Client.post_repeatably, count(1)
+
+    def interrupt(*arguments, **options):
+        response = post(*arguments, **options)
+        if next(calls) == 2:
+            raise KeyboardInterrupt
+        return response
+
+    monkeypatch.setattr(Client, "post_repeatably", interrupt)
+    monkeypatch.setattr(resume, "REPEATABLE_S", 0)
+    with pytest.raises(SystemExit, match="130"):
+        await send()
+    await trimaran("receive", "q", "--max", "20", "--ack")
+    await send()
+    assert await bodies(node) == NUMBERS[20:]
+
+
+async def test_stopped_send_accepts_an_edit_only_of_lines_that_it_has_not_sent(node, send, kill, file):
+    await kill(is_stored=True)
+    file.write_text("\n".join(["edited", *NUMBERS[1:]]))
+    assert "have changed" in (await send())[2]
+    file.write_text("\n".join([*NUMBERS[:20], "edited"]))
+    await send()
+    assert await bodies(node) == [*NUMBERS[:20], "edited"]
+
+
+async def test_stopped_send_to_a_purged_queue_must_be_told_to_start_over(node, send, kill):
+    await kill(is_stored=True)
+    await ask(node, "POST", "/v1/queues/q/purge", {})
+    assert ("purged" in (await send())[2], await bodies(node)) == (True, [])
+    await send("--start-over")
+    assert await bodies(node) == NUMBERS
+
+
+async def test_send_of_a_file_that_another_process_is_sending_is_refused(node, send, file):
+    with closing(Journal(await ask(node, "GET", "/v1/queues/q"), str(file.resolve()))):
+        assert ("another process" in (await send())[2], await bodies(node)) == (True, [])
+    assert (await send())[0] == 0
+
+
+async def test_send_without_a_writable_home_continues_by_line(node, send, file, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(file))
+    await ask(node, "PATCH", "/v1/queues/q", {"messages_max": 12})
+    assert "repeat the command with --from-line 13" in (await send())[2]
+
+
+async def test_long_send_shows_its_progress(send, monkeypatch):
+    monkeypatch.setattr(progress, "LOG_INTERVAL_S", 0)
+    assert re.search(r"10 of 25 rows \(40%\), \dm\d\ds left", (await send())[2])

@@ -1,0 +1,104 @@
+"""Reads CSV as spreadsheets save it: finds the delimiter and the header, and names each record's cells."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+
+from trimaran.api.input.text import BYTE_ORDER_MARK
+from trimaran.cli.load.source import BadInput, Source
+from trimaran.storage.base.wording import counted
+from trimaran.storage.limits import OPERATION_BYTES_MAX
+
+DELIMITERS = ",;\t"
+SAMPLE_RECORDS = 100
+"""How many records decide the delimiter."""
+_DECLARATION = re.compile(r'"?sep=(.)"?[,;\t]*\n?', re.IGNORECASE)
+_EMPTY_ROW = re.compile(r'(?:[,;\s]|"")*')
+_TITLE = "If line {} is a title, delete everything above the header"
+
+
+def read_table(source: Source, delimiter: str = "") -> Iterator[tuple[int, dict[str, str]]]:
+    """Yield the line on which each record begins, and its cells by column name. Raises `BadInput`."""
+    csv.field_size_limit(OPERATION_BYTES_MAX)
+    skipped = 0
+    for line in source.lines(any_line_end=True):
+        if declared := _DECLARATION.fullmatch(line):
+            delimiter = delimiter or declared[1]
+        elif not _EMPTY_ROW.fullmatch(line):
+            break
+        skipped += 1
+    records = _records(source, skipped, delimiter or _find_delimiter(source, skipped))
+    header_line, header = next(records, (0, []))
+    names = [name.strip() for name in header]
+    title = _TITLE.format(header_line)
+    if repeated := [name for name, count in Counter(names).items() if name and count > 1]:
+        raise BadInput(f"line {header_line} names two columns {repeated[0]!r}", f"Rename one of them. {title}")
+    needed = max((position for position, name in enumerate(names, 1) if name), default=0)
+    widths = range(0)
+    for number, cells in records:
+        # Every record may end in a delimiter that the header lacks. In only some, it means that cells have shifted.
+        if not widths:
+            is_padded = len(cells) > len(names) and not "".join(cells[len(names) :]).strip()
+            widths = range(len(cells), len(cells) + 1) if is_padded else range(needed, len(names) + 1)
+            model = f"line {number}" if is_padded else f"the header in line {header_line}"
+        if len(cells) not in widths:
+            cause = f"line {number} has {counted(len(cells), 'cell')}, but {model} has {widths[-1]}"
+            raise BadInput(cause, f"Give each row a cell for each column, and quote cells with a delimiter. {title}")
+        if cells[-1] == header[-1] and [cells[0].removeprefix(BYTE_ORDER_MARK), *cells[1:]] == header:
+            raise BadInput(f"line {number} repeats the header", "Delete that line")
+        record = dict(zip(names, cells, strict=False))
+        if record.pop("", None) is not None or len(cells) > len(names):
+            for position, cell in enumerate(cells):
+                if cell.strip() and not (position < len(names) and names[position]):
+                    cause = f"column {position + 1} has a value in line {number}, but no name in line {header_line}"
+                    raise BadInput(cause, f"Name the column. {title}")
+        yield number, record
+
+
+def _records(source: Source, skipped: int, delimiter: str) -> Iterator[tuple[int, list[str]]]:
+    """Yield the first line and the cells of each record that is not empty."""
+    reader = csv.reader(islice(source.lines(any_line_end=True), skipped, None), delimiter=delimiter, strict=True)
+    number = skipped + 1
+    try:
+        for cells in reader:
+            if any(map(str.strip, cells)):
+                yield number, cells
+            number = skipped + reader.line_num + 1
+    except csv.Error:
+        cause = f"the row in line {number} has a quote that is not closed at the end of its cell"
+        raise BadInput(cause, 'Close the quote, and write a quote inside a quoted cell as ""') from None
+
+
+def _find_delimiter(source: Source, skipped: int) -> str:
+    """Return the delimiter that splits the header. If several do, it must also fit the first records."""
+    widths = {delimiter: _sample_widths(source, skipped, delimiter) for delimiter in DELIMITERS + "|"}
+    splitting = [each for each in DELIMITERS if widths[each] and widths[each][0] > 1]
+    if len(splitting) == 1:
+        return splitting[0]
+    if splitting:
+        longest = max(len(widths[each]) for each in splitting)
+        fitting = [each for each in splitting if widths[each] == [widths[each][0]] * longest]
+        if len(fitting) == 1:
+            return fitting[0]
+        cause = f"the columns of line {skipped + 1} may be separated by {' or '.join(map(repr, splitting))}"
+        raise BadInput(cause, f"Choose one with --delimiter. {_TITLE.format(skipped + 1)}")
+    if widths["|"] and min(widths["|"]) > 1:
+        raise BadInput(f"line {skipped + 1} has no comma, semicolon or tab", "Add --delimiter '|'")
+    if used := [each for each in DELIMITERS if max(widths[each], default=0) > 1]:
+        unused = next((each for each in DELIMITERS if each not in used), "|")
+        cause = f"line {skipped + 1} has one cell, but later lines are divided by {used[0]!r}"
+        raise BadInput(cause, f"{_TITLE.format(skipped + 1)}. For a single column, add --delimiter {unused!r}")
+    return DELIMITERS[0]
+
+
+def _sample_widths(source: Source, skipped: int, delimiter: str) -> list[int]:
+    """Count the cells of the first records, as far as they can be read with this delimiter."""
+    widths: list[int] = []
+    with suppress(BadInput):
+        widths.extend(len(cells) for _, cells in islice(_records(source, skipped, delimiter), SAMPLE_RECORDS))
+    return widths
