@@ -21,7 +21,7 @@ def client(monkeypatch):
 
 
 @pytest.mark.parametrize("holder", ["rows", "dead"])
-def test_queues_wait_tells_success_from_dead_letters_and_a_timeout(client, capsys, holder):
+def test_queues_wait_distinguishes_success_from_dead_letters_and_a_timeout(client, capsys, holder):
     client.queue("dead").create()
     rows = client.queue("rows").create(dead_letter_queue=None if holder == "rows" else holder)
     rows.send("bad row")

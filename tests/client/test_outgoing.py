@@ -24,7 +24,7 @@ async def test_outgoing_options_override_those_of_the_batch(client: AsyncClient)
 @pytest.mark.parametrize(
     ("own", "shared"), [("dedup_id", {}), ("dedup_id", {"dedup_id": "x"}), ("key", {"unique": True})]
 )
-async def test_outgoing_ids_tell_each_duplicate(client: AsyncClient, own, shared):
+async def test_outgoing_ids_report_each_duplicate(client: AsyncClient, own, shared):
     queue = await client.queue("q").create(dedup_window=60)
     await queue.send_batch([Outgoing(row, **{own: row}) for row in "ab"], **shared)
     ids = await queue.send_batch([Outgoing(row, **{own: row}) for row in "bc"], **shared)

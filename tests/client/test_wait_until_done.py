@@ -58,9 +58,11 @@ async def test_wait_covers_ready_leased_and_delayed_messages(node: Gateway, clie
 async def test_wait_estimates_the_time_left_from_the_rate(client: AsyncClient, monkeypatch):
     queue = await client.queue("q").create()
     await queue.send_batch(list("abcd"))
-    monkeypatch.setattr(queue_watch, "now_s", lambda: 0)
+    monkeypatch.setattr(queue_watch, "now_s", lambda: -10)
     watch = queue_watch.QueueWatch(client.nodes, "q", None)
     assert (await watch.poll()).seconds_left is None
+    monkeypatch.setattr(queue_watch, "now_s", lambda: 0)
+    assert "no consumer" in (await watch.poll()).waiting_for
     await (await queue.receive_batch())[0].ack()
     monkeypatch.setattr(queue_watch, "now_s", lambda: 10)
     progress = await watch.poll()
@@ -129,6 +131,21 @@ async def test_wait_reports_messages_that_were_lost_meanwhile(node: Gateway, cli
         await queue.purge()
     outcome = await waiting
     assert (outcome.succeeded, outcome.dead, getattr(outcome, loss)) == (False, 0, 1)
+    assert (await queue.wait_until_done()).succeeded
+
+
+@pytest.mark.parametrize("is_purged", [True, False])
+async def test_wait_is_no_success_if_new_dead_letters_vanish(client: AsyncClient, is_purged):
+    dead = await client.queue("dead").create()
+    queue = await client.queue("q").create(dead_letter_queue="dead")
+    await queue.send("a")
+    watch = queue_watch.QueueWatch(client.nodes, "q", None)
+    await watch.poll()
+    await (await queue.receive_batch())[0].dead_letter()
+    await (dead.purge() if is_purged else dead.retry(1))
+    await ack(queue)
+    outcome = await watch.poll()
+    assert (outcome.succeeded, outcome.dead, outcome.dead_removed) == (not is_purged, 0, int(is_purged))
     assert (await queue.wait_until_done()).succeeded
 
 

@@ -50,8 +50,8 @@ def wait(
     The access key needs the role monitor on the queue, and viewer on its dead-letter queue. Redrives and workflows of
     queues that the key may not see are not waited for.
 
-    Exit code 6: the queue has dead letters, in itself or in its dead-letter queue, or messages expired, were dropped or
-    were purged during the wait. Exit code 7: the timeout has passed.
+    Exit code 6: the queue has dead letters, in itself or in its dead-letter queue, or messages expired, were dropped,
+    were purged, or were dead-lettered and removed during the wait. Exit code 7: the timeout has passed.
     """
     # Imported here, so that the other commands of the group do not load it.
     from trimaran.client.queue_watch import QueueProgress, QueueWatch
@@ -89,7 +89,8 @@ class _Display:
             parts.append(printable(progress.waiting_for))
         line = ", ".join(parts)
         if self._is_terminal:
-            sys.stderr.write(_ERASE_LINE + line[: shutil.get_terminal_size().columns - 1])
+            # The cursor returns to the start, so that a warning replaces the line.
+            sys.stderr.write(f"{_ERASE_LINE}{line[: shutil.get_terminal_size().columns - 1]}\r")
             sys.stderr.flush()
             return
         is_news = self._printed is None or self._printed.waiting_for != progress.waiting_for
@@ -105,7 +106,13 @@ class _Display:
 
 
 def _print_outcome(queue: str, outcome: QueueOutcome) -> None:
-    for event, count in (("expired", outcome.expired), ("dropped", outcome.dropped), ("purged", outcome.purged)):
+    losses = {
+        "expired": outcome.expired,
+        "dropped": outcome.dropped,
+        "purged": outcome.purged,
+        "dead-lettered and then removed": outcome.dead_removed,
+    }
+    for event, count in losses.items():
         if count:
             print_line(f"{event} during the wait: {counted(count, 'message')}")
     letters = counted(outcome.dead, "dead letter") if outcome.dead else "no dead letters"

@@ -64,6 +64,8 @@ class QueueOutcome:
     Attributes:
         dead: The number of the queue's dead letters, including those from before the wait.
         dead_in: That number for each queue that holds some: the queue itself, or its dead-letter queue.
+        dead_removed: The number of messages that moved to the dead-letter queue during the wait, and that neither are
+            still there nor have come back. It is 0 on a cluster below level 13.
         expired: The number of messages that expired during the wait.
         dropped: The number of messages that were dropped during the wait, because the queue was full.
         purged: The number of messages that were purged during the wait.
@@ -71,14 +73,15 @@ class QueueOutcome:
 
     dead: int
     dead_in: dict[str, int]
+    dead_removed: int
     expired: int
     dropped: int
     purged: int
 
     @property
     def succeeded(self) -> bool:
-        """Whether there is no dead letter, and no message expired, was dropped or was purged."""
-        return not (self.dead or self.expired or self.dropped or self.purged)
+        """Whether there is no dead letter, and no message was lost during the wait."""
+        return not (self.dead or self.dead_removed or self.expired or self.dropped or self.purged)
 
 
 class QueueWatch:
@@ -136,9 +139,11 @@ class QueueWatch:
         again = await self._read()
         if any(again[name] != info[name] for name in _STATE):
             return self._progress("")
+        moved_away = min(self._increase("given_up"), self._increase("moved_out")) - self._increase("moved_in")
         return QueueOutcome(
             dead=sum(dead_in.values()),
             dead_in={name: count for name, count in dead_in.items() if count},
+            dead_removed=max(0, moved_away - dead_in.get(letters_in or "", 0)),
             expired=self._increase("expired"),
             dropped=self._increase("dropped"),
             purged=self._increase("purged"),
@@ -159,13 +164,14 @@ class QueueWatch:
         return info
 
     def _increase(self, counter: str) -> int:
-        return int(self._latest["counts"][counter] - self._first["counts"][counter])
+        return int(self._latest["counts"].get(counter, 0) - self._first["counts"].get(counter, 0))
 
     def _progress(self, waiting_for: str) -> QueueProgress:
+        if waiting_for:  # A standstill says nothing about the rate after it.
+            self._samples = deque([self._samples[-1]])
         earlier_s, earlier = self._samples[0]
         latest_s, left = self._samples[-1]
-        is_shrinking = left < earlier and not waiting_for
-        seconds_left = left * (latest_s - earlier_s) / (earlier - left) if is_shrinking else None
+        seconds_left = left * (latest_s - earlier_s) / (earlier - left) if left < earlier else None
         info = self._latest
         acked = self._increase("acked")
         return QueueProgress(info["ready"], info["leased"], info["delayed"], acked, seconds_left, waiting_for)
