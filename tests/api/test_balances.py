@@ -98,3 +98,12 @@ async def test_topic_counts_unrouted_messages_but_no_dry_run_refusal_or_duplicat
     await ask(node, "DELETE", f"{path}?confirm=true")
     await ask(node, "PUT", path, {})
     assert (await ask(node, "GET", "/v1/topics"))["topics"][0]["unrouted"] == 0
+
+
+async def test_topic_counts_an_unrouted_run_of_a_schedule(node: Gateway) -> None:
+    await ask(node, "PUT", "/v1/topics/t", {})
+    await ask(node, "PUT", "/v1/schedules/s", {"every_ms": 60_000, "topic": "t", "message": {"body": "tick"}})
+    node.client.pass_time(0)
+    node.client.pass_time(60_000)
+    shown = await ask(node, "GET", "/v1/topics/t")
+    assert (shown["published"], shown["unrouted"]) == (1, 1)

@@ -103,6 +103,15 @@ async def test_topic_attributes_and_tags_change_individually(aws: Aws) -> None:
     assert (await refused(aws.sns, "ListTagsForResource", ResourceArn=ARN + "z"))[:2] == (404, "ResourceNotFound")
 
 
+async def test_publish_that_reaches_no_queue_counts_as_unrouted(aws: Aws) -> None:
+    await aws.sns("CreateTopic", Name="lonely")
+    await aws.publish("lost", "lonely")
+    await aws.subscribe("jobs", "lonely")
+    await aws.publish("kept", "lonely")
+    topic = await validated_requests.ask(aws.sns.gateway, "GET", "/v1/topics/lonely")
+    assert (topic["published"], topic["unrouted"]) == (2, 1)
+
+
 async def test_long_topic_name_works_in_every_api(aws: Aws) -> None:
     long = "a" * 256
     await aws.sns("CreateTopic", Name=long)

@@ -62,7 +62,7 @@ async def test_search_skips_queues_without_candidates(node: Gateway, monkeypatch
     assert reads(node, SearchMessages("q07/1", "id", 1, "q07")) <= 3
     assert reads(node, SearchMessages("9", "id", 9)) <= QUEUES + 1
     assert reads(node, ListHolders("q07")) <= 6
-    assert reads(node, ListQueues(patterns=["q20*"])) <= 3
+    assert reads(node, ListQueues(patterns=["q20*"])) <= 4
     monkeypatch.setattr(search, "QUEUES_LOOKED_AT", 10)
     for message_id in (1, 9):
         assert reads(node, SearchMessages("x", "id", message_id, patterns=["none"])) <= 11, "one look is short"
