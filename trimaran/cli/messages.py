@@ -69,7 +69,7 @@ def send(
         int | None,
         Parameter(validator=validators.Number(gte=1), help="Start at this line of --file."),
     ] = None,
-    start_over: Annotated[bool, Parameter(help="Send --file anew, although an earlier send of it stopped.")] = False,
+    start_over: Annotated[bool, Parameter(help="Do not continue a stopped send of --file.")] = False,
     attribute: Annotated[tuple[str, ...], Parameter(alias="-a", help="An attribute as NAME=VALUE; repeatable.")] = (),
     delay: Annotated[Duration | None, Parameter(help="Deliver after this delay: 30s, 5m, 12h, 7d.")] = None,
     at: Annotated[str | None, Parameter(help="Deliver at this time: 2030-01-31T08:00:00Z.")] = None,

@@ -94,11 +94,13 @@ def test_readers_refuse_damaged_input_without_crashing(read, format_):
         ("price\n1,5\n", ";", [{"price": "1,5"}]),
         ("a;b, net\n1;2\n", "", [{"a": "1", "b, net": "2"}]),
         ("a,b\n1,2,\n3,4,\n", "", [{"a": "1", "b": "2"}, {"a": "3", "b": "4"}]),
+        ('a, b\n1, "2,3"\n', "", [{"a": "1", "b": "2,3"}]),
+        ("a, b\n1, 2\n3,4\n", "", [{"a": "1", "b": " 2"}, {"a": "3", "b": "4"}]),
         (",a\n,1\n", "", [{"a": "1"}]),
         (f"a,b\n1,{'x' * 200_000}", "", [{"a": "1", "b": "x" * 200_000}]),
         ("a,b\n", "", []),
     ],
-    ids=range(7),
+    ids=range(9),
 )
 def test_csv_of_an_unusual_shape_is_read(read, text, delimiter, records):
     assert values(read(text, format="csv", delimiter=delimiter)) == records

@@ -1,8 +1,10 @@
 """A stopped `send --file` continues without duplicates or gaps, or refuses to guess."""
 
 import re
+import time
 from contextlib import closing
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
 
@@ -19,6 +21,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("queue", "small_batches"
 
 class Killed(BaseException):
     """Ends the command without a chance to record anything."""
+
+
+def an_hour_later(monkeypatch):
+    monkeypatch.setattr(resume, "time", SimpleNamespace(time=lambda: time.time() + 3600))
 
 
 @pytest.fixture
@@ -57,7 +63,7 @@ async def test_killed_send_continues_when_repeated(node, send, kill, monkeypatch
     await kill("--from-line", "2", is_stored=is_stored)
     await ask(node, "POST", "/v1/queues/q/messages", {"body": "other"})
     if is_late:
-        monkeypatch.setattr(resume, "REPEATABLE_S", 0)
+        an_hour_later(monkeypatch)
     code, output, error = await send("--from-line", "2")
     assert (code, output, "continuing" in error) == (0, "sent 24 messages to q\n", True)
     assert [body for body in await bodies(node) if body != "other"] == NUMBERS[1:]
@@ -67,11 +73,20 @@ async def test_killed_send_continues_when_repeated(node, send, kill, monkeypatch
 async def test_late_send_names_a_batch_that_left_no_evidence(node, trimaran, send, kill, monkeypatch):
     await kill(is_stored=True)
     await trimaran("receive", "q", "--max", "20", "--ack")
-    monkeypatch.setattr(resume, "REPEATABLE_S", 0)
+    an_hour_later(monkeypatch)
     code, _, error = await send()
     assert (code, "Lines 11 to 20" in error, await bodies(node)) == (1, True, [])
     await send(*re.findall(r"--from-line \d+", error)[-1].split())
     assert await bodies(node) == NUMBERS[20:]
+
+
+async def test_send_with_another_access_key_waits_until_the_last_batch_cannot_arrive(node, send, kill, monkeypatch):
+    await kill(is_stored=False)
+    monkeypatch.setattr(Client, "key_id", property(lambda _: "other", lambda *_: None), raising=False)
+    assert ("may still arrive" in (await send())[2], await bodies(node)) == (True, NUMBERS[:10])
+    an_hour_later(monkeypatch)
+    await send()
+    assert await bodies(node) == NUMBERS
 
 
 async def test_interrupted_send_confirms_its_last_batch(node, trimaran, send, monkeypatch):
@@ -84,7 +99,7 @@ async def test_interrupted_send_confirms_its_last_batch(node, trimaran, send, mo
         return response
 
     monkeypatch.setattr(Client, "post_repeatably", interrupt)
-    monkeypatch.setattr(resume, "REPEATABLE_S", 0)
+    an_hour_later(monkeypatch)
     with pytest.raises(SystemExit, match="130"):
         await send()
     await trimaran("receive", "q", "--max", "20", "--ack")
@@ -101,7 +116,7 @@ async def test_stopped_send_accepts_an_edit_only_of_lines_that_it_has_not_sent(n
     assert await bodies(node) == [*NUMBERS[:20], "edited"]
 
 
-async def test_stopped_send_to_a_purged_queue_must_be_told_to_start_over(node, send, kill):
+async def test_stopped_send_to_a_purged_queue_needs_start_over(node, send, kill):
     await kill(is_stored=True)
     await ask(node, "POST", "/v1/queues/q/purge", {})
     assert ("purged" in (await send())[2], await bodies(node)) == (True, [])

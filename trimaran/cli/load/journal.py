@@ -66,7 +66,7 @@ class Journal:
         self.found: Position | None = None
         """The position at which an earlier run stopped."""
         self._database: sqlite3.Connection | None = None
-        # The time of creation tells a queue from its namesakes, in this cluster or another, whichever node is asked.
+        # The time of creation distinguishes queues of one name, also in different clusters, whichever node is asked.
         name = sha256(repr((queue["queue"], queue["created"], source_identity)).encode()).hexdigest()[:24]
         try:
             folder = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state") / "trimaran"

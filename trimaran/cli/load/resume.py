@@ -12,13 +12,15 @@ from msgspec.structs import replace
 from trimaran.api.responses import PageOut, QueueOut
 from trimaran.cli.load.journal import Position, Unconfirmed, checksum_of
 from trimaran.cli.load.spool import Entry, Spool
-from trimaran.cli.terminal.client import Client, Refused, path_of
+from trimaran.cli.terminal.client import RESPONSE_TIMEOUT_S, RETRY_TIMEOUT_S, Client, Refused, path_of
 from trimaran.cli.terminal.output import CommandError
 from trimaran.storage.base.wording import counted
 from trimaran.storage.limits import KEY_WINDOW_MIN_MS
 
 REPEATABLE_S = KEY_WINDOW_MIN_MS / 1000 - 90
 """The age up to which a batch may be sent again under its idempotency key. The margin is for the retries."""
+IN_FLIGHT_S = RETRY_TIMEOUT_S + RESPONSE_TIMEOUT_S
+"""The age up to which a node may still store a batch whose sender has ended."""
 _CONTENT = ("body", "body_base64", "group", "key", "dedup_id")
 
 
@@ -37,11 +39,17 @@ def resume(client: Client, queue: QueueOut, spool: Spool, position: Position) ->
         raise _undecided(position, "The queue has been restored to an earlier state")
     if pending is None:
         return replace(position, last_id=queue["last_id"])
-    if pending.sender == client.key_id and 0 <= time.time() - pending.sent_s < REPEATABLE_S:
+    age_s = time.time() - pending.sent_s
+    if pending.sender == client.key_id and 0 <= age_s < REPEATABLE_S:
         return position
     messages = [msgspec.json.decode(entry.message) for entry in batch]
     may_shrink = queue["settings"]["dedup_by"] == "content" or any({"dedup_id", "unique"} & set(m) for m in messages)
     if added < (1 if may_shrink else len(batch)):  # A batch is atomic, so it was not stored.
+        if 0 <= age_s < IN_FLIGHT_S:
+            raise CommandError(
+                "the last batch of an earlier send, with another access key, may still arrive. Nothing was sent.\n"
+                f"Repeat the command in {IN_FLIGHT_S - age_s + 1:.0f} seconds."
+            )
         return replace(position, last_id=queue["last_id"], unconfirmed=None)
     if added >= len(batch) and _is_in_queue(client, queue["queue"], position.last_id, messages):
         return replace(after(position, pending), last_id=queue["last_id"])

@@ -104,7 +104,7 @@ def _refusing_utf8(pieces: Iterator[bytes], encoding: str) -> Iterator[bytes]:
         if codecs.lookup(encoding).name.startswith("utf"):
             continue
         lines = piece.splitlines()
-        # In an encoding with several bytes for a character, a single line is often valid UTF-8 by chance.
+        # In an encoding with several bytes for a character, a single line often happens to be valid UTF-8.
         if is_utf8(piece) or len(piece.decode(encoding, "replace")) == len(piece):
             for offset, line in enumerate(lines):
                 if not line.isascii() and is_utf8(line):

@@ -32,7 +32,8 @@ def read_table(source: Source, delimiter: str = "") -> Iterator[tuple[int, dict[
         elif not _EMPTY_ROW.fullmatch(line):
             break
         skipped += 1
-    records = _records(source, skipped, delimiter or _find_delimiter(source, skipped))
+    delimiter = delimiter or _find_delimiter(source, skipped)
+    records = _records(source, skipped, delimiter, is_spaced=_is_spaced(_sample(source, skipped, delimiter)))
     header_line, header = next(records, (0, []))
     names = [name.strip() for name in header]
     title = _TITLE.format(header_line)
@@ -60,9 +61,12 @@ def read_table(source: Source, delimiter: str = "") -> Iterator[tuple[int, dict[
         yield number, record
 
 
-def _records(source: Source, skipped: int, delimiter: str) -> Iterator[tuple[int, list[str]]]:
+def _records(
+    source: Source, skipped: int, delimiter: str, *, is_spaced: bool = False
+) -> Iterator[tuple[int, list[str]]]:
     """Yield the first line and the cells of each record that is not empty."""
-    reader = csv.reader(islice(source.lines(any_line_end=True), skipped, None), delimiter=delimiter, strict=True)
+    lines = islice(source.lines(any_line_end=True), skipped, None)
+    reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=is_spaced, strict=True)
     number = skipped + 1
     try:
         for cells in reader:
@@ -76,7 +80,7 @@ def _records(source: Source, skipped: int, delimiter: str) -> Iterator[tuple[int
 
 def _find_delimiter(source: Source, skipped: int) -> str:
     """Return the delimiter that splits the header. If several do, it must also fit the first records."""
-    widths = {delimiter: _sample_widths(source, skipped, delimiter) for delimiter in DELIMITERS + "|"}
+    widths = {each: list(map(len, _sample(source, skipped, each))) for each in DELIMITERS + "|"}
     splitting = [each for each in DELIMITERS if widths[each] and widths[each][0] > 1]
     if len(splitting) == 1:
         return splitting[0]
@@ -96,9 +100,15 @@ def _find_delimiter(source: Source, skipped: int) -> str:
     return DELIMITERS[0]
 
 
-def _sample_widths(source: Source, skipped: int, delimiter: str) -> list[int]:
-    """Count the cells of the first records, as far as they can be read with this delimiter."""
-    widths: list[int] = []
+def _is_spaced(sample: list[list[str]]) -> bool:
+    """Whether a space belongs to the delimiter, as in `a, b`. Every row must show that, not only the header."""
+    return all(len(cells) > 1 and not cells[0].startswith(" ") and cells[1].startswith(" ") for cells in sample)
+
+
+def _sample(source: Source, skipped: int, delimiter: str) -> list[list[str]]:
+    """Return the first records, as far as they can be read with this delimiter. Each cell is cut to one character."""
+    sample: list[list[str]] = []
     with suppress(BadInput):
-        widths.extend(len(cells) for _, cells in islice(_records(source, skipped, delimiter), SAMPLE_RECORDS))
-    return widths
+        for _, cells in islice(_records(source, skipped, delimiter), SAMPLE_RECORDS):
+            sample.append([cell[:1] for cell in cells])
+    return sample
