@@ -42,6 +42,22 @@ def test_queues_wait_distinguishes_success_from_dead_letters_and_a_timeout(clien
     assert 'Did you mean "rows"' in capsys.readouterr().err
 
 
+def test_source_selects_one_queues_letters_in_a_shared_dead_letter_queue(client, capsys):
+    dead = client.queue("dead").create()
+    for name in ("rows", "mails"):
+        queue = client.queue(name).create(dead_letter_queue="dead")
+        queue.send(f"letter of {name}")
+        queue.receive_batch()[0].dead_letter()
+    assert run(["queues", "wait", "rows"]) == 6
+    advice = capsys.readouterr().out.splitlines()[-1]
+    assert run([*advice.partition("trimaran ")[2].split(), "--json"]) == 0
+    assert [json.loads(line)["body"] for line in capsys.readouterr().out.splitlines()] == ["letter of rows"]
+    assert run(["message", "delete", "dead", "--source", "", "--state", "all", "--yes"]) == 2
+    assert run(["message", "delete", "dead", "--source", "rows", "--yes"]) == 0
+    assert run(["message", "retry", "dead", "--source", "rows", "--yes"]) == 0
+    assert [message.body for message in dead.receive_batch(10)] == ["letter of mails"]
+
+
 @pytest.mark.parametrize("is_terminal", [True, False])
 def test_queues_wait_shows_its_progress_in_place_only_in_a_terminal(client, capsys, monkeypatch, is_terminal):
     monkeypatch.setattr("trimaran.cli.queue_wait.PROGRESS_S", 0)

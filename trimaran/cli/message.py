@@ -18,7 +18,17 @@ from trimaran.api.responses import (
     ReasonsOut,
     RetriedOut,
 )
-from trimaran.cli.message_filters import AsOf, DryRun, State, Task, change_matching, read_filters
+from trimaran.cli.message_filters import (
+    FILTER_FLAGS,
+    AsOf,
+    DryRun,
+    Source,
+    State,
+    Task,
+    change_matching,
+    check_selection,
+    read_filters,
+)
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.listing import Max, up_to
 from trimaran.cli.terminal.messages import describe_call, read_attributes, show_message
@@ -57,6 +67,7 @@ def list_(
     key: Annotated[str | None, Parameter(help="Only messages that were sent with this key.")] = None,
     state: State = None,
     task: Task = None,
+    source: Source = None,
     after: Annotated[int, Parameter(validator=validators.Number(gte=0), help="Only ids above this one.")] = 0,
     max_: Max = None,
     json: bool,
@@ -71,9 +82,9 @@ def list_(
 
     With --json, the command prints one line for each message.
     """
-    filters = {name: value for name, value in (("state", state), ("task", task)) if value is not None}
+    filters = read_filters(state=state, task=task, source=source)
     if filters and (after or key is not None):
-        raise UsageError("--task and --state cannot be combined with --key or --after")
+        raise UsageError(f"--key and --after cannot be combined with {FILTER_FLAGS}")
     client = connect()
     if task is not None:
         filters["dead_only"] = "false"  # not the default of a 0.6 node
@@ -181,11 +192,12 @@ def delete(
     *,
     state: State = None,
     task: Task = None,
+    source: Source = None,
     dry_run: DryRun = False,
     as_of: AsOf = None,
     yes: Yes = False,
 ) -> Result:
-    """Delete one message, or all messages that match --task or --state.
+    """Delete one message, or all messages that match --task, --state or --source.
 
     A message can be deleted in any state. If the message is leased, its consumer can no longer ack it.
 
@@ -194,7 +206,8 @@ def delete(
     trimaran message delete orders --task shop.remind --state scheduled
     ```
     """
-    filters = read_filters(message_id, state, task, dry_run=dry_run, as_of=as_of)
+    filters = read_filters(state=state, task=task, source=source)
+    check_selection(message_id, filters, dry_run=dry_run, as_of=as_of)
     if message_id is None:
         return change_matching(connect(), queue, "delete", filters, dry_run=dry_run, yes=yes, as_of=as_of)
     connect().request("DELETE", _path(queue, message_id))
@@ -212,11 +225,12 @@ def retry(
     *,
     state: State = None,
     task: Task = None,
+    source: Source = None,
     dry_run: DryRun = False,
     as_of: AsOf = None,
     yes: Yes = False,
 ) -> Result:
-    """Retry one message now, or all messages that match --task or --state.
+    """Retry one message now, or all messages that match --task, --state or --source.
 
     A message that is waiting for its next attempt is delivered now. A dead letter returns to the queue that it came
     from, and its count of attempts is reset. For a dead letter, QUEUE is the queue that currently holds the message.
@@ -228,7 +242,8 @@ def retry(
     trimaran message retry orders --task shop.charge_card
     ```
     """
-    filters = read_filters(message_id, state, task, dry_run=dry_run, as_of=as_of)
+    filters = read_filters(state=state, task=task, source=source)
+    check_selection(message_id, filters, dry_run=dry_run, as_of=as_of)
     client = connect()
     if message_id is None:
         return change_matching(client, queue, "retry", filters, dry_run=dry_run, yes=yes, as_of=as_of)

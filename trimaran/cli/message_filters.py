@@ -1,4 +1,4 @@
-"""The flags --task and --state of `trimaran message`, and the retry or deletion of all messages that match them."""
+"""The flags of `trimaran message` that select messages, and the retry or deletion of all messages that match."""
 
 from __future__ import annotations
 
@@ -19,25 +19,28 @@ State = Annotated[
     Parameter(help="Only this state. A delayed message is retrying after a failure, and otherwise scheduled."),
 ]
 Task = Annotated[str | None, Parameter(help="Only messages of the task with this name.")]
-DryRun = Annotated[bool, Parameter(help="With --task or --state: count the messages, and change nothing.")]
+Source = Annotated[str | None, Parameter(help="Only dead letters from this queue.")]
+DryRun = Annotated[bool, Parameter(help="Count the selected messages, and change nothing.")]
 AsOf = Annotated[str | None, Parameter(help="Only messages that matched at the dry run which printed this value.")]
+FILTER_FLAGS = "--task, --state or --source"
 _PARTICIPLES = {"retry": "retried", "delete": "deleted"}
 
 
-def read_filters(
-    message_id: int | None, state: str | None, task: str | None, *, dry_run: bool, as_of: str | None
-) -> dict[str, str]:
-    """Check that the user gave either a message's id or filters, and return the filters. Raises `UsageError`."""
-    filters = {name: value for name, value in (("state", state), ("task", task)) if value is not None}
+def read_filters(**flags: str | None) -> dict[str, str]:
+    """Return the filters that the user gave. Raises `UsageError`."""
+    for name, value in flags.items():
+        # An empty name would select other messages than the user means. Its usual cause is an unset shell variable.
+        if value == "":
+            raise UsageError(f"--{name} is empty: give a name")
+    return {name: value for name, value in flags.items() if value is not None}
+
+
+def check_selection(message_id: int | None, filters: dict[str, str], *, dry_run: bool, as_of: str | None) -> None:
+    """Check that the user gave either a message's id or filters. Raises `UsageError`."""
     if (message_id is None) != bool(filters):
-        raise UsageError("give either a message's id, or select messages with --task or --state")
+        raise UsageError(f"give either a message's id, or select messages with {FILTER_FLAGS}")
     if (dry_run or as_of is not None) and not filters:
-        raise UsageError(f"{'--dry-run' if dry_run else '--as-of'} needs --task or --state instead of a message's id")
-    # An empty task name would select every message that has no task. The usual cause of an empty name is `--task
-    # "$NAME"` with an unset shell variable.
-    if task == "":
-        raise UsageError("--task is empty: give the task's name")
-    return filters
+        raise UsageError(f"{'--dry-run' if dry_run else '--as-of'} needs {FILTER_FLAGS} instead of a message's id")
 
 
 def change_matching(

@@ -118,5 +118,5 @@ def _print_outcome(queue: str, outcome: QueueOutcome) -> None:
     letters = counted(outcome.dead, "dead letter") if outcome.dead else "no dead letters"
     print_line(f"queue {printable(queue)} is done, with {letters}")
     for holder in outcome.dead_in:
-        state = " --state dead" if holder == queue else ""
-        print_line(with_name_as_argument(f"List them: trimaran message list {holder}{state}", holder))
+        selection = "--state dead" if holder == queue else f"--source={queue}"
+        print_line(with_name_as_argument(f"List them: trimaran message list {holder} {selection}", holder))
