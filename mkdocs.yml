@@ -45,6 +45,7 @@ nav:
           - use/retries.md
           - use/dead-letters.md
           - use/inspecting.md
+          - use/batches.md
           - use/message-lifetime.md
           - use/transactions.md
           - use/lost-consumers.md
