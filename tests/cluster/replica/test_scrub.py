@@ -30,11 +30,11 @@ OFTEN = ScrubSettings(interval_ms=8000)
 
 @pytest.fixture(autouse=True)
 def small_spans(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scrub, "SPAN_RECORDS", 7)
+    monkeypatch.setattr(scrub, "SPAN_RECORDS", 9)
 
 
 def filled(settings: ScrubSettings = OFTEN, *up: str) -> MemoryCluster:
-    """Return a cluster with about thirty records, whose first scrub pass has finished if the scrub is enabled."""
+    """Return a cluster with about forty records, whose first scrub pass has finished if the scrub is enabled."""
     cluster = MemoryCluster(scrub=settings)
     cluster.start(*up)
     cluster.run(1.0)
