@@ -59,6 +59,10 @@ def send(
     delimiter: Annotated[
         str, Parameter(help="The CSV delimiter, if the file leaves it open: a character, or tab.")
     ] = "",
+    header_line: Annotated[
+        int | None,
+        Parameter(validator=validators.Number(gte=1), help="The line of the CSV header. Lines above it are skipped."),
+    ] = None,
     group_from: Annotated[str | None, Parameter(help="The column or JSON member that holds the group.")] = None,
     key_from: Annotated[str | None, Parameter(help="The column or JSON member that holds the key.")] = None,
     dedup_id_from: Annotated[str | None, Parameter(help="The column or JSON member that holds the dedup id.")] = None,
@@ -105,6 +109,7 @@ def send(
     file_flags = {
         "--format": format_,
         "--delimiter": delimiter or None,
+        "--header-line": header_line,
         "--group-from": group_from,
         "--key-from": key_from,
         "--dedup-id-from": dedup_id_from,
@@ -134,7 +139,7 @@ def send(
 
         named = {"group": group_from, "key": key_from, "dedup_id": dedup_id_from}
         columns = {option: name for option, name in named.items() if name is not None}
-        load = LoadOptions(format_, encoding, delimiter, from_line, start_over, columns, options)
+        load = LoadOptions(format_, encoding, delimiter, from_line, start_over, columns, options, header_line)
         send_file(connect, queue, file, load, json=json)
         return Exit.DONE
     request = {"messages": [as_message(read_body(body or "")) | options]}

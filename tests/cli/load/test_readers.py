@@ -160,3 +160,42 @@ def test_lines_that_only_resemble_another_format_are_bodies(read, text):
 def test_workbook_is_refused(read):
     with pytest.raises(BadInput, match="Save the sheet as CSV"):
         read(b"PK\x03\x04\x14\x00", "f.xlsx", format="csv")
+
+
+@pytest.mark.parametrize(
+    "first_lines", ["Report,2027-01-05\n,\nid,amount", "1001,12.50", '{"a":1}', "<table><tr><td>1</td></tr>"]
+)
+def test_csv_whose_first_line_may_be_a_title_or_data_is_refused(read, first_lines):
+    with pytest.raises(BadInput, match="--header-line"):
+        read(f"{first_lines}\n{first_lines.splitlines()[-1].replace('1', '2')}\n", format="csv")
+
+
+def test_csv_header_line_confirms_numbers_as_names_and_skips_a_title(read):
+    assert values(read("town,2026\nKiel,7\n", format="csv", header_line=1)) == [{"town": "Kiel", "2026": "7"}]
+    titled = "Sales, in pieces\n\ntown;#;2026\nKiel;1;7\n"
+    assert read(titled, format="csv", header_line=3)[0][0] == 4
+    assert values(read("town,#,% sold\nKiel,1,7\n", format="csv")) == [{"town": "Kiel", "#": "1", "% sold": "7"}]
+
+
+@pytest.mark.parametrize("names", [['"open', 'disk 5"'], ['"Big" boat', "raft"], ["a", '"']])
+def test_tab_separated_file_without_quoting_keeps_its_quotes(read, names):
+    text = "id\tname\tcount\n" + "".join(f"1\t{name}\t3\n" for name in names)
+    assert [row["name"] for row in values(read(text, format="csv"))] == names
+
+
+@pytest.mark.parametrize(
+    "line", [{"body": "b", "group": "g", "attributes": {}}, {"body": "b", "key": None}, [LISTED | {"body": "b"}]]
+)
+def test_line_that_may_be_a_body_or_part_of_a_listing_needs_a_format(read, line):
+    with pytest.raises(BadInput, match="--format"):
+        read(json.dumps(line))
+    assert values(read(json.dumps(line), format="jsonl")) == [line]
+    assert values(read('{"body": "Dear Ann", "subject": "Hello"}')) == [{"body": "Dear Ann", "subject": "Hello"}]
+
+
+def test_listed_json_body_that_an_edit_has_broken_is_refused(read):
+    labelled = LISTED | {"attributes": {"content-type": "application/json"}}
+    with pytest.raises(BadInput, match="line 1"):
+        read(json.dumps(labelled | {"body": '{"amount": "10}'}))
+    assert values(read(json.dumps(labelled | {"body": '{"amount": "10"}'}))) == [{"amount": "10"}]
+    assert read(json.dumps(LISTED | {"body": '{"amount'}))[0][1]["body"] == '{"amount'

@@ -64,7 +64,8 @@ def _check_message(number: int, message: dict[str, Any], settings: dict[str, Any
             flag = flag_of(option)
             raise BadInput(f"line {number} has no {option}, which this queue requires", f"Add {flag}-from or {flag}")
     if message.get("priority") and any(map(settings.get, ("fifo", "fair", "group_concurrency_max", "group_rate"))):
-        raise BadInput(f"line {number} has a priority, which a queue with groups refuses", "Add --priority 0")
+        remedy = "Omit --priority, or give --priority 0 to override a listing's"
+        raise BadInput(f"the message in line {number} has a priority, which a queue with groups refuses", remedy)
 
 
 class _Identities:

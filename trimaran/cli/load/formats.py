@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from trimaran.cli.load.listing import Members, is_listed, read_listed
+from trimaran.cli.load.listing import Members, is_listed, may_be_listed, read_listed
 from trimaran.cli.load.options import LoadOptions, flag_of
 from trimaran.cli.load.source import BadInput, Source
 from trimaran.cli.load.table import read_table
@@ -37,9 +37,23 @@ def choose_format(source: Source, options: LoadOptions) -> str:
     if _is_indented_json(sample):
         remedy = f"Put each value on one line with jq -c . or, for the elements of an array, jq -c '.[]'. {_AS_LINES}"
         raise BadInput("it has a JSON document that spans several lines", remedy)
-    if sample and is_listed(_members(sample[0]) or {}):
+    first = sample[0] if sample else ""
+    if is_listed(members := _members(first) or {}):
         return "messages"
+    if not options.format and may_be_listed(members):
+        remedy = "If they are messages, add --format messages. If each line is a body, add --format lines"
+        raise BadInput(f"its lines have only members of a listed message: {', '.join(members)}", remedy)
+    if not options.format and _is_listing_array(first):
+        remedy = f"Put each on a line of its own with jq -c '.[]'. {_AS_LINES}"
+        raise BadInput("it has an array of listed messages", remedy)
     return options.format or ("jsonl" if options.columns or source.suffix in (".jsonl", ".ndjson") else "lines")
+
+
+def _is_listing_array(line: str) -> bool:
+    try:
+        return any(map(is_listed, msgspec.json.decode(line, type=list[dict[str, msgspec.Raw]])[:1]))
+    except (msgspec.DecodeError, RecursionError):
+        return False
 
 
 def _is_indented_json(lines: list[str]) -> bool:
@@ -71,7 +85,7 @@ def read_rows(source: Source, format_: str, options: LoadOptions, first_line: in
 
 
 def _table_rows(source: Source, options: LoadOptions, first_line: int) -> Iterator[Row]:
-    for number, record in read_table(source, options.delimiter):
+    for number, record in read_table(source, options.delimiter, options.header_line):
         if number >= first_line:
             message = {"body": msgspec.json.encode(record).decode(), "attributes": _LABEL}
             yield number, message | _chosen(number, record, options.columns)

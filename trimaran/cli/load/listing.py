@@ -44,7 +44,16 @@ _decode = msgspec.json.Decoder(_Listed).decode
 def is_listed(members: Members) -> bool:
     """Whether an object has so many members of a listed or received message that it cannot be a body."""
     marks = len(_MARKS & members.keys())
-    return marks >= 5 or (marks >= 3 and members.keys() <= _KNOWN and any(name in members for name in _BODIES))
+    return marks >= 5 or (marks >= 3 and _fits_a_listing(members))
+
+
+def may_be_listed(members: Members) -> bool:
+    """Whether an object could be a listed message that was trimmed to its body and some of its options."""
+    return _fits_a_listing(members) and not members.keys().isdisjoint(("attributes", "group", "key", "priority"))
+
+
+def _fits_a_listing(members: Members) -> bool:
+    return members.keys() <= _KNOWN and any(name in members for name in _BODIES)
 
 
 def read_listed(number: int, line: str, members: Members, file_digest: str) -> dict[str, Any]:
@@ -66,6 +75,12 @@ def read_listed(number: int, line: str, members: Members, file_digest: str) -> d
     for name in ("attributes", "attribute_types", "group", "key", "priority"):
         if value := getattr(listed, name):
             message[name] = message.get(name, {}) | value if name == "attributes" else value
+    if "body" in message and message.get("attributes", {}).get(CONTENT_TYPE) == JSON:
+        try:
+            msgspec.json.decode(message["body"], type=msgspec.Raw)
+        except (msgspec.DecodeError, RecursionError) as error:
+            cause = f"the body in line {number} is not JSON ({error}), but its {CONTENT_TYPE} says so"
+            raise BadInput(cause, "Correct the body, or remove that attribute") from None
     if listed.state == "delayed" and listed.due and not listed.retrying:
         message["at"] = listed.due
     origin = (listed.message_id, listed.timestamp) if listed.message_id and listed.timestamp else (file_digest, number)

@@ -21,12 +21,13 @@ class LoadOptions:
     """For each message option that the file supplies, the name of its column or member."""
     shared: dict[str, Any] = field(default_factory=dict)
     """The options of every message."""
+    header_line: int | None = None
 
     def __post_init__(self) -> None:
         if self.delimiter in ("tab", r"\t"):
             self.delimiter = "\t"
-        if self.delimiter and self.format != "csv":
-            raise UsageError("--delimiter needs --format csv")
+        if (self.delimiter or self.header_line) and self.format != "csv":
+            raise UsageError(f"{'--delimiter' if self.delimiter else '--header-line'} needs --format csv")
         if len(self.delimiter) > 1 or self.delimiter in ('"', "\r", "\n"):
             raise UsageError("--delimiter must be tab, or one character other than a quote or a line break")
         if self.encoding == "binary" and self.format not in (None, "lines"):

@@ -92,7 +92,7 @@ def _as_utf8(pieces: Iterator[bytes], encoding: str) -> Iterator[bytes]:
         for text in decode_pieces(pieces, encoding):
             yield text.encode()
     except ValueError as error:
-        remedy = "Save it as UTF-8, or add --encoding cp1252 (or utf-16-le, or another), or --encoding binary"
+        remedy = "Save it as UTF-8, or add --encoding cp1252 (or utf-16-le, or another). For lines of bytes, use binary"
         raise BadInput(str(error), remedy) from None
 
 

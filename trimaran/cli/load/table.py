@@ -19,24 +19,20 @@ SAMPLE_RECORDS = 100
 """How many records decide the delimiter."""
 _DECLARATION = re.compile(r'"?sep=(.)"?[,;\t]*\n?', re.IGNORECASE)
 _EMPTY_ROW = re.compile(r'(?:[,;\s]|"")*')
-_TITLE = "If line {} is a title, delete everything above the header"
+_TITLE = "If line {} is a title, name the header's line with --header-line"
+_VALUE = re.compile(r'[\W\d]*\d[\W\d]*|\[?\{".*|<[!a-z].*>', re.IGNORECASE)
+"""A cell that is more likely a value than a column's name: a number, a date, JSON or HTML."""
 
 
-def read_table(source: Source, delimiter: str = "") -> Iterator[tuple[int, dict[str, str]]]:
+def read_table(source: Source, delimiter: str, given_header_line: int | None) -> Iterator[tuple[int, dict[str, str]]]:
     """Yield the line on which each record begins, and its cells by column name. Raises `BadInput`."""
-    csv.field_size_limit(OPERATION_BYTES_MAX)
-    skipped = 0
-    for line in source.lines(any_line_end=True):
-        if declared := _DECLARATION.fullmatch(line):
-            delimiter = delimiter or declared[1]
-        elif not _EMPTY_ROW.fullmatch(line):
-            break
-        skipped += 1
-    delimiter = delimiter or _find_delimiter(source, skipped)
-    records = _records(source, skipped, delimiter, is_spaced=_is_spaced(_sample(source, skipped, delimiter)))
+    records = _all_records(source, delimiter, given_header_line or 1)
     header_line, header = next(records, (0, []))
     names = [name.strip() for name in header]
     title = _TITLE.format(header_line)
+    if given_header_line is None and (value := next(filter(_VALUE.fullmatch, names), None)):
+        remedy = f"If that line is the header, add --header-line {header_line}. {title}. If it is data, add a header"
+        raise BadInput(f"line {header_line} has {value[:40]!r}, which does not look like a column's name", remedy)
     if repeated := [name for name, count in Counter(names).items() if name and count > 1]:
         raise BadInput(f"line {header_line} names two columns {repeated[0]!r}", f"Rename one of them. {title}")
     needed = max((position for position, name in enumerate(names, 1) if name), default=0)
@@ -61,12 +57,44 @@ def read_table(source: Source, delimiter: str = "") -> Iterator[tuple[int, dict[
         yield number, record
 
 
+def _all_records(source: Source, delimiter: str, first_line: int) -> Iterator[tuple[int, list[str]]]:
+    """Find out how the file was saved, and return its records from `first_line` on."""
+    csv.field_size_limit(OPERATION_BYTES_MAX)
+    skipped = 0
+    for line in source.lines(any_line_end=True):
+        if declared := _DECLARATION.fullmatch(line):
+            delimiter = delimiter or declared[1]
+        elif skipped + 1 >= first_line and not _EMPTY_ROW.fullmatch(line):
+            break
+        skipped += 1
+    delimiter = delimiter or _find_delimiter(source, skipped)
+    if delimiter == "\t" and _has_no_quoting(source, skipped):
+        return _records(source, skipped, delimiter, is_quoted=False)
+    return _records(source, skipped, delimiter, is_spaced=_is_spaced(_sample(source, skipped, delimiter)))
+
+
+def _has_no_quoting(source: Source, skipped: int) -> bool:
+    """Whether quotes are ordinary characters, as in the tab-separated files of Google Sheets and of many programs.
+
+    Each line is then a whole row, and reading its quotes as CSV would fail, or would join lines.
+    """
+    lines = islice(source.lines(any_line_end=True), skipped, None)
+    widths = {line.count("\t") for line in lines if line.strip()}
+    if len(widths) != 1 or widths == {0}:
+        return False
+    try:
+        return any("\n" in cell for _, cells in _records(source, skipped, "\t") for cell in cells)
+    except BadInput:
+        return True
+
+
 def _records(
-    source: Source, skipped: int, delimiter: str, *, is_spaced: bool = False
+    source: Source, skipped: int, delimiter: str, *, is_spaced: bool = False, is_quoted: bool = True
 ) -> Iterator[tuple[int, list[str]]]:
     """Yield the first line and the cells of each record that is not empty."""
     lines = islice(source.lines(any_line_end=True), skipped, None)
-    reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=is_spaced, strict=True)
+    quotechar = '"' if is_quoted else None
+    reader = csv.reader(lines, delimiter=delimiter, quotechar=quotechar, skipinitialspace=is_spaced, strict=True)
     number = skipped + 1
     try:
         for cells in reader:
