@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import json
 from typing import Any, NamedTuple
-from urllib.parse import urlencode
 
 import msgspec
 from aiohttp import web
 
 from trimaran.api.console.display import setting_fields as fields
 from trimaran.api.console.forms import require_encodable
+from trimaran.api.console.removal import destroy
 from trimaran.api.console.visit import Page, Visit, path_of
-from trimaran.api.http.problem import Problem, invalid
+from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large
 from trimaran.api.native.queues import check_settings
 from trimaran.api.responses import LossOut, QueueOut, QueuePutOut
@@ -77,7 +77,7 @@ async def post(visit: Visit) -> web.Response:
     name = visit.path_params["queue"]
     do = visit.form.get("do")
     if do in ("purge", "delete"):
-        return await _destroy(visit, name)
+        return await destroy(visit, name)
     if _is_too_large(visit.form):
         raise too_large(REQUEST_BODY_BYTES_MAX)
     if do == "edit":
@@ -140,18 +140,6 @@ def _differences(queue: QueueOut, form: dict[str, str]) -> list[Difference]:
 
 def _texts(settings: dict[str, Any]) -> dict[str, str]:
     return fields.texts_of({name: fields.canonical(name, value) for name, value in (DEFAULTS | settings).items()})
-
-
-async def _destroy(visit: Visit, name: str) -> web.Response:
-    form = visit.form
-    if form.get("name", "").strip() != name:
-        raise invalid("name", "this is not the name of this queue", f"Nothing was changed. Type {name} to confirm.")
-    bound = "" if form.get("newer") else f"?{urlencode({'last_id': form.get('last_id', '')})}"
-    if form["do"] == "delete":
-        await visit.call("DELETE", path_of(name) + bound)
-        return visit.redirect("/console/queues", "deleted")
-    await visit.call("POST", path_of(name, "purge") + bound)
-    return visit.redirect(f"/console/queues/{name}", "purged")
 
 
 PAGES = (Page("/console/queues/{queue}/settings", show, post),)
