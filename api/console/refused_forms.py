@@ -10,7 +10,6 @@ users.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
 from html import unescape
 from typing import NamedTuple
 
@@ -18,6 +17,7 @@ from markupsafe import escape
 
 from trimaran.api.console.display.form_errors import explain, field_of
 from trimaran.api.console.display.formatting import visible
+from trimaran.api.console.form_state import FormNotFoundError, Refusal
 from trimaran.api.http.problem import Problem
 
 _FORM = re.compile(r"<form\b[^>]*>(.*?)</form>", re.DOTALL)
@@ -29,17 +29,6 @@ _ATTRIBUTE = re.compile(r'([\w-]+)(?:="([^"]*)")?')
 _DETAILS_TAG = re.compile(r"<details\b|</details>")
 _PAGE_START = '<div id="page">'
 _ERROR_ID = "form-error"
-
-
-class FormNotFoundError(Exception):
-    """The rendered page has no form with any of the submitted fields, so the error cannot be shown in a form."""
-
-
-class Refusal(NamedTuple):
-    """The error with which a form was refused, and the field values that were submitted."""
-
-    problem: Problem
-    typed: Mapping[str, str]
 
 
 class _Control(NamedTuple):

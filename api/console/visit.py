@@ -24,8 +24,9 @@ from trimaran.api.access.rights import AccessKey
 from trimaran.api.console.access import SignInNeededError, authenticate
 from trimaran.api.console.display import formatting, setting_fields
 from trimaran.api.console.display.form_errors import explain
+from trimaran.api.console.form_state import FormNotFoundError, PageForms, Refusal
 from trimaran.api.console.forms import UNENCODABLE, read_form
-from trimaran.api.console.refused_forms import FormNotFoundError, Refusal, show_refusal
+from trimaran.api.console.refused_forms import show_refusal
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.public_url import relative_root
@@ -225,28 +226,30 @@ class Visit:
         cluster = client.status()
         # Detect an outage by the problems, not by the leader: an isolated node may briefly still act as leader.
         is_outage = any(found.code in OUTAGE_CODES for found in client.problems())
-        pieces = (
-            _templates()
-            .get_template(template)
-            .generate(
-                **context,
-                here=self.request.path,
-                here_again=str(self.request.rel_url.without_query_params("done")),
-                params=self.request.query,
-                cluster=cluster,
-                leader=None if is_outage else cluster.shards[0].leader,
-                key=self.key,
-                may=self.may,
-                may_somewhere=self.may_somewhere,
-                shard_of=self.shard_of,
-                done=None if self.request.method == "POST" else CONFIRMATIONS.get(self.request.query.get("done", "")),
-                is_stale=self.is_stale,
-                idempotency_key=secrets.token_urlsafe(12),
-            )
-        )
-        text = "".join(["".join(batch) async for batch in in_batches(pieces)])
+        idempotency_key = secrets.token_urlsafe(12)
+        page_forms = PageForms(idempotency_key)
+        context |= {
+            "here": self.request.path,
+            "here_again": str(self.request.rel_url.without_query_params("done")),
+            "params": self.request.query,
+            "cluster": cluster,
+            "leader": None if is_outage else cluster.shards[0].leader,
+            "key": self.key,
+            "may": self.may,
+            "may_somewhere": self.may_somewhere,
+            "shard_of": self.shard_of,
+            "done": None if self.request.method == "POST" else CONFIRMATIONS.get(self.request.query.get("done", "")),
+            "is_stale": self.is_stale,
+            "idempotency_key": idempotency_key,
+            "page_forms": page_forms,
+        }
+        text = await _generate(template, context)
         if self.refusal is not None:
-            text = show_refusal(text, self.refusal)
+            try:
+                page_forms.refuse(self.refusal, self.request.method)
+                text = await _generate(template, context)
+            except FormNotFoundError:
+                text = show_refusal(text, self.refusal)
             status = self.refusal.problem.status
         if root := relative_root(self.request):
             text = _LINK.sub(rf"\g<1>{root}", text)
@@ -370,11 +373,16 @@ async def _show_error(page: Page, visit: Visit, problem: Problem) -> web.Respons
     return await visit.render("error.html", problem.status, problem=context)
 
 
+async def _generate(template: str, context: Mapping[str, object]) -> str:
+    pieces = _templates().get_template(template).generate(context)
+    return "".join(["".join(batch) async for batch in in_batches(pieces)])
+
+
 def _compile(template: str) -> None:
     """Compile a template and the shared ones. This runs in a thread, because it would block the event loop for 50
     ms.
     """
-    for name in ("frame.html", "parts.html", "charts.html", "queue_frame.html", template):
+    for name in ("frame.html", "forms.html", "parts.html", "charts.html", "queue_frame.html", template):
         _templates().get_template(name)
     _compiled.add(template)
 
