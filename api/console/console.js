@@ -3,13 +3,20 @@
 const REFRESH_MS = 3000;
 const TIMEOUT_MS = 10000;
 const CLUSTER_PAGE = new URL("cluster", document.currentScript.src); // relative, since there may be a path prefix
-const BROWSER_ATTRIBUTES = ["open", "data-stacked", "data-column"]; // The user or this script sets these, so live updates must keep them.
+const BROWSER_ATTRIBUTES = ["open", "data-stacked", "data-column", "data-held"]; // The user or this script sets these, so live updates must keep them.
 const freeze = document.getElementById("freeze");
 const outdated = document.getElementById("outdated");
+const held = document.getElementById("held");
+const CLOCK_OFFSET_MS = document.body.dataset.now - Date.now(); // the node's clock counts, because the browser's may be wrong
+const UNITS = [[86400, "d"], [3600, "h"], [60, "min"], [1, "s"]];
+const nodeTime = () => Date.now() + CLOCK_OFFSET_MS;
+const timeOfDay = (ms) => `${new Date(ms).toISOString().slice(11, 19)} UTC`;
+const loadedAt = nodeTime();
+const updatedAt = new WeakMap(); // when each live part was last updated
 let isFrozen = false;
 let rounds = 0;
 let shownRound = 0;
-let shownAt = new Date();
+let shownAt = loadedAt;
 
 /** Whether the user has changed a form field. */
 function isEdited(field) {
@@ -133,9 +140,39 @@ addEventListener("resize", () => {
 /** Show why the page is out of date, so that old numbers are never mistaken for current ones. An empty reason hides the banner. */
 function warn(why) {
   outdated.hidden = !why;
-  const text = why && `${why}. This page was last updated at ${shownAt.toISOString().slice(11, 19)} UTC.`;
+  const text = why && `${why}. This page was last updated at ${timeOfDay(shownAt)}.`;
   if (outdated.textContent !== text) outdated.textContent = text;
 }
+
+/** Say which live parts have stopped updating, why, and since when. The notice floats, so that nothing moves under the pointer. */
+function showHeld() {
+  const parts = [...document.querySelectorAll("[data-held]")];
+  const since = timeOfDay(Math.min(shownAt, ...parts.map((part) => updatedAt.get(part) ?? loadedAt)));
+  const remedy = parts.every((part) => part.dataset.held === "in-use") ? "It waits while you use it." : "Reload the page.";
+  const text = isFrozen ? `Updates are paused. The page is as of ${since}.` : parts.length ? `The outlined part is as of ${since}. ${remedy}` : "";
+  held.hidden = !text;
+  if (held.textContent !== text) held.textContent = text;
+}
+
+/** Format a number of seconds like `span` in formatting.py. */
+function span(seconds) {
+  const index = UNITS.findIndex(([size]) => seconds >= size);
+  const [[size, unit], [nextSize, nextUnit] = [Infinity]] = UNITS.slice(index);
+  const [count, rest] = [Math.floor(seconds / size), Math.floor((seconds % size) / nextSize)];
+  return count < 10 && rest ? `${count} ${unit} ${rest} ${nextUnit}` : `${count} ${unit}`;
+}
+
+/** Keep all relative times current, also outside the live parts. */
+function tick() {
+  for (const time of document.querySelectorAll("time[datetime]")) {
+    if (!/^in |^just now$| ago$/.test(time.textContent) || getSelection().containsNode(time, true)) continue;
+    const seconds = (Date.parse(time.dateTime) - nodeTime()) / 1000;
+    const text = Math.abs(seconds) < 1 ? "just now" : seconds > 0 ? `in ${span(seconds)}` : `${span(-seconds)} ago`;
+    if (time.textContent !== text) time.textContent = text;
+  }
+}
+
+setInterval(tick, 1000);
 
 /** Update each live part of the page that is not in use. */
 async function refresh() {
@@ -156,13 +193,20 @@ async function refresh() {
   if (!response.ok) return warn(fresh.querySelector("h1")?.textContent ?? `The node responded with status ${response.status}`);
   if (isFrozen || round < shownRound) return; // a response may overtake an earlier one
   shownRound = round;
-  shownAt = new Date();
+  shownAt = nodeTime();
   warn("");
   if (isLive) document.title = fresh.title;
   for (const part of document.querySelectorAll("[data-live]")) {
     const other = fresh.querySelector(`[data-live="${part.dataset.live}"]`);
-    if (other && !isInUse(part)) update(part, other);
+    if (other && !isInUse(part)) {
+      update(part, other);
+      updatedAt.set(part, shownAt);
+      delete part.dataset.held;
+    } else {
+      part.dataset.held = other ? "in-use" : "gone";
+    }
   }
+  showHeld();
 }
 
 /** Refresh periodically while the page is visible, and less often if the node responds slowly. */
@@ -180,6 +224,7 @@ freeze.addEventListener("click", () => {
   isFrozen = !isFrozen;
   freeze.textContent = isFrozen ? "Resume updates" : "Pause updates";
   freeze.classList.toggle("warn", isFrozen);
+  showHeld();
   refresh();
 });
 
@@ -244,7 +289,7 @@ document.addEventListener("click", (event) => {
   const count = boxes.filter((each) => each.checked).length;
   all.checked = count > 0 && count === boxes.length;
   all.indeterminate = count > 0 && count < boxes.length;
-  document.getElementById("selected").textContent = count ? `${count} selected. The list is not updated meanwhile.` : "";
+  document.getElementById("selected").textContent = count ? `${count} selected.` : "";
 });
 
 /** Submit a filter form as soon as its selection changes. */

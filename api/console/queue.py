@@ -22,6 +22,7 @@ from trimaran.api.native.problems.report import problem_out, problems_of
 from trimaran.api.native.problems.stuck import StuckWork, find_stuck_messages
 from trimaran.api.responses import LiveConsumersOut, PageOut, QueueOut, SearchOut, WaitingOut
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.base.wording import counted
 from trimaran.storage.rights import Right
 
 PAGE = 50
@@ -65,9 +66,21 @@ async def show(visit: Visit) -> web.Response:
         states=_STATE_TABS,
         is_filtered=is_filtered and "key" not in filters,
         order=filters.get("order", "newest"),
+        dead_letters_elsewhere=_dead_letters_elsewhere(visit, summary),
         page=PAGE,
         query=query,
     )
+
+
+def _dead_letters_elsewhere(visit: Visit, summary: dict[str, Any]) -> tuple[str, str] | None:
+    """Say where the queue's dead letters go, with a link if the visitor may read them there."""
+    target = summary["queue"]["settings"]["dead_letter_queue"]
+    if target and not visit.may(Right.READ, target):
+        return f"Dead letters go to {target}", ""
+    if summary["dead_elsewhere"] is None:
+        return None
+    _, count = summary["dead_elsewhere"]
+    return f"The dead-letter queue {target} holds {counted(count, 'dead letter')}", f"/console/queues/{target}"
 
 
 async def _messages(

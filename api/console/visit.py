@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import secrets
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
@@ -225,7 +226,7 @@ class Visit:
         client = self.request.app[CLIENT]
         cluster = client.status()
         # Detect an outage by the problems, not by the leader: an isolated node may briefly still act as leader.
-        is_outage = any(found.code in OUTAGE_CODES for found in client.problems())
+        codes = {found.code for found in client.problems()}
         idempotency_key = secrets.token_urlsafe(12)
         page_forms = PageForms(idempotency_key)
         context |= {
@@ -233,7 +234,9 @@ class Visit:
             "here_again": str(self.request.rel_url.without_query_params("done")),
             "params": self.request.query,
             "cluster": cluster,
-            "leader": None if is_outage else cluster.shards[0].leader,
+            "leader": cluster.shards[0].leader if codes.isdisjoint(OUTAGE_CODES) else None,
+            "is_removed": "node-removed" in codes,
+            "now_ms": time.time_ns() // 1_000_000,
             "key": self.key,
             "may": self.may,
             "may_somewhere": self.may_somewhere,
@@ -382,7 +385,7 @@ def _compile(template: str) -> None:
     """Compile a template and the shared ones. This runs in a thread, because it would block the event loop for 50
     ms.
     """
-    for name in ("frame.html", "forms.html", "parts.html", "charts.html", "queue_frame.html", template):
+    for name in ("frame.html", "forms.html", "parts.html", "absent.html", "charts.html", "queue_frame.html", template):
         _templates().get_template(name)
     _compiled.add(template)
 

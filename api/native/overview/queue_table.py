@@ -22,6 +22,7 @@ from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import OutcomeT
 from trimaran.storage.operations.queues import ListQueues, QueueInfo
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.roles import admits
 
 PAGE = 100
 """The number of queues per query. The replica serves other requests between two pages."""
@@ -51,7 +52,8 @@ class Queues:
     These are updated as each page of queues is read, so that no request has to iterate over all queues for them.
     """
 
-    def __init__(self, queues: Sequence[QueueInfo] = ()) -> None:
+    def __init__(self, queues: Sequence[QueueInfo] = (), patterns: Sequence[str] = ()) -> None:
+        self._patterns = list(patterns)
         self.all: list[QueueInfo] = []
         self.lower_names: list[str] = []
         """The lowercase names, in the order of `all`."""
@@ -90,6 +92,10 @@ class Queues:
                 self.expecting_encryption.append(name)
             if "Policy" in sqs and has_deny(sqs["Policy"]):
                 self.expecting_denial.append(name)
+
+    def is_missing(self, name: str) -> bool:
+        """Whether a queue is known not to exist. Nothing is known about names outside the table's patterns."""
+        return name not in self.by_name and admits(self._patterns, name)
 
     def count(self, queue: QueueInfo, state: str) -> int:
         """Return a queue's count as the console shows it: all messages in a dead-letter queue are dead."""
@@ -176,7 +182,7 @@ async def read_local(request: web.Request, query: Returns[OutcomeT]) -> OutcomeT
 
 
 async def _read_all(request: web.Request, patterns: list[str]) -> Queues:
-    queues = Queues()
+    queues = Queues(patterns=patterns)
     while True:
         after = queues.all[-1].queue if queues.all else ""
         found = await read_local(request, ListQueues(after, PAGE, patterns, oldest=True))

@@ -177,8 +177,8 @@ def _other_problems(queues: Queues, batch: list[QueueInfo]) -> Iterator[Finding]
             what = f"{name} holds {_dead_letters(queue.dead)} that did not move to a dead-letter queue"
             yield finding("dead-letters", what, queue=name)
         target = queue.settings.dead_letter_queue
-        if target is not None and target not in queues.by_name:
-            what = f"The dead-letter queue of {name} does not exist, or your key cannot see it: {target}"
+        if target is not None and queues.is_missing(target):
+            what = f"The dead-letter queue of {name} does not exist: {target}"
             yield finding("no-dead-letter-queue", what, queue=name, target=target)
 
 
