@@ -168,6 +168,8 @@ BALANCES_LEVEL = 13
 
 AUDIT_FILES_LEVEL = 13
 """A replica that supports this level lets gateways read and copy its audit files (`cluster.client.audit_files`)."""
+DRY_RUNS_LEVEL = 13
+"""A dry run of a publish has the options of its messages, and reports the outcome of the real rule."""
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

@@ -34,3 +34,8 @@ def topic_and_subscription(queue: str) -> tuple[str, str]:
 def matched_name(name: str) -> str:
     """Return the name against which patterns are matched: the topic of a subscription queue, or else `name`."""
     return name.partition(MARK)[0] if MARK in name and is_subscription_queue(name) else name
+
+
+def is_pending(pattern: str, queue: str) -> bool:
+    """Whether the subscription with this pattern and queue still waits for its endpoint's confirmation."""
+    return pattern == PENDING_PATTERN and is_subscription_queue(queue)

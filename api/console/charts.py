@@ -12,7 +12,7 @@ from trimaran.api.console.display import formatting
 from trimaran.api.console.visit import Visit
 from trimaran.api.http.problem import Problem
 from trimaran.api.native.overview import flow
-from trimaran.api.native.overview.flow_history import Rates
+from trimaran.api.native.overview.flow_history import STEP_S, Rates
 from trimaran.api.responses import FlowOut
 from trimaran.cluster.client.errors import ClusterError
 
@@ -42,7 +42,7 @@ class Chart(NamedTuple):
     title: str
     lines: list[Line]
     labels: list[str]
-    peak: str
+    highest: str
 
 
 class Charts(NamedTuple):
@@ -98,7 +98,9 @@ async def draw(response: FlowOut, span: str, now_s: int) -> Charts:
             f"No samples in this time range yet. This view adds one every {formatting.span(response['step_ms'])}."
         )
         return Charts(span, rates=rates, empty_reason=empty_reason)
-    times_s = [formatting.milliseconds(sample["timestamp"]) // 1000 for sample in samples]
+    # A coarse sample has the time of its first measurement. Label every point with the end of its interval.
+    rest_s = response["step_ms"] // 1000 - STEP_S
+    times_s = [formatting.milliseconds(sample["timestamp"]) // 1000 + rest_s for sample in samples]
     positions = [round(WIDTH * (1 - (now_s - at_s) / span_s)) for at_s in times_s]
     gap = math.ceil(GAP_STEPS * WIDTH * response["step_ms"] / 1000 / span_s)
     charts = []

@@ -11,14 +11,17 @@ from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.gateway.context import CLIENT
+from trimaran.api.health.scrubs import scrub_result
+from trimaran.api.health.stopping import REPORT_LAG_MS, NeverSafeError, StopCheck, reasons_against_restart
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import invalid
 from trimaran.api.input.addresses import NODE_NAME
 from trimaran.api.native.problems.backups import backup_problems
 from trimaran.api.native.problems.report import problem_out
+from trimaran.api.responses import EncryptionOut, ProblemFoundOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.diagnosis.problems import BEHIND_ENTRIES, sort_by_severity
+from trimaran.cluster.diagnosis.problems import sort_by_severity
 from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import ResourcesResponse
@@ -28,6 +31,7 @@ from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 
 RESOURCES_TIMEOUT_MS = 500
 """How long the page waits for the nodes' disk and memory figures. It must open quickly when a node hangs."""
+REPORT_POLL_MS = 100
 NEVER_MS = 253_370_764_800_000
 """The start of the year 9999, which certificates use to mean that they do not expire."""
 
@@ -48,9 +52,11 @@ async def show(visit: Visit) -> web.Response:
     cluster = client.status()
     found = client.problems()
     found = [*found, *backup_problems(backups or BackupStatus(), int(1000 * time.time()), found)]
+    problems = msgspec.to_builtins([problem_out(each) for each in sort_by_severity(found)])
+    document = msgspec.to_builtins(cluster)
     return await visit.render(
         "cluster.html",
-        problems=msgspec.to_builtins([problem_out(each) for each in sort_by_severity(found)]),
+        problems=problems,
         backups=backups,
         never_ms=NEVER_MS,
         certificates=[
@@ -59,7 +65,9 @@ async def show(visit: Visit) -> web.Response:
         ],
         resources=resources,
         meter=visit.request.app[METER],
-        stoppable=stoppable_nodes(cluster),
+        objections=await _reasons_against_stopping(visit, problems),
+        checked_nodes={node for node, checks in client.shard_0.self_checks().items() if checks},
+        scrubs={node.name: scrub_result(document, node.name) for node in cluster.nodes},
         replicas=_replicas_by_node(cluster),
         voters_max=VOTERS_MAX,
     )
@@ -93,17 +101,25 @@ async def _read_resources(client: ShardRouter) -> dict[str, NodeResources]:
     }
 
 
-def stoppable_nodes(cluster: Status) -> set[str]:
-    """Return the nodes that are safe to stop individually: each of their shards keeps a majority of healthy and current
-    voters without them.
-    """
-    stoppable = {node.name for node in cluster.nodes}
-    for shard in cluster.shards:
-        replicas = cluster.replicas_of(shard.shard)
-        voters = [each for each in replicas if each.role == "voter"]
-        healthy = {each.name for each in voters if _is_healthy(each, shard.commit_index)}
-        stoppable -= {each.name for each in replicas if 2 * len(healthy - {each.name}) <= len(voters)}
-    return stoppable
+async def _reasons_against_stopping(visit: Visit, problems: list[ProblemFoundOut]) -> dict[str, list[str]]:
+    """Return for each node what `trimaran cluster may-stop` objects to. Like the command, wait for late reports."""
+    client = visit.request.app[CLIENT]
+    check = StopCheck()
+    cluster = msgspec.to_builtins(client.status())
+    for _ in range(REPORT_LAG_MS // REPORT_POLL_MS):
+        if not check.awaits_reports(cluster):
+            break
+        await asyncio.sleep(REPORT_POLL_MS / 1000)
+        cluster = msgspec.to_builtins(client.status())
+    keys = await visit.call("GET", "/v1/cluster/encryption", returns=EncryptionOut)
+
+    def reasons(node: str) -> list[str]:
+        try:
+            return reasons_against_restart(node, keys, problems) + check.reasons(cluster, node)
+        except NeverSafeError as error:
+            return [str(error)]
+
+    return {node["name"]: reasons(node["name"]) for node in cluster["nodes"]}
 
 
 def _replicas_by_node(cluster: Status) -> dict[str, list[tuple[ShardStatus, NodeStatus]]]:
@@ -113,11 +129,6 @@ def _replicas_by_node(cluster: Status) -> dict[str, list[tuple[ShardStatus, Node
         for replica in cluster.replicas_of(shard.shard):
             found.setdefault(replica.name, []).append((shard, replica))
     return found
-
-
-def _is_healthy(node: NodeStatus, commit_index: int) -> bool:
-    is_behind = node.held_index is not None and commit_index - node.held_index > BEHIND_ENTRIES
-    return node.reachable and node.trouble is None and node.copy_percent is None and not is_behind
 
 
 async def post(visit: Visit) -> web.Response:

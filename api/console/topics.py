@@ -12,7 +12,8 @@ from aiohttp import web
 from trimaran.api.console.display.formatting import json_text
 from trimaran.api.console.send import read_attributes
 from trimaran.api.console.visit import Page, Visit
-from trimaran.api.responses import DryRunOut, TopicOut, VerdictOut
+from trimaran.api.responses import DryRunOut, TopicOut
+from trimaran.storage.subscription_queues import is_pending
 
 SHOWN_MAX = 100
 READ_ITEMS = 500
@@ -25,7 +26,8 @@ SAMPLE_QUERY_MAX = 4000
 """The maximum URL-encoded length of a test message that is kept in the page's URL and links. Servers and proxies refuse
 much longer URLs.
 """
-_SAMPLE_FIELDS = ("routing_key", "attributes", "body", "try")
+_OPTIONS = ("routing_key", "group", "dedup_id")
+_SAMPLE_FIELDS = (*_OPTIONS, "attributes", "body", "try")
 _Item = dict[str, Any]
 
 
@@ -85,13 +87,14 @@ async def show(visit: Visit) -> web.Response:
     params: Mapping[str, str] = visit.form or visit.request.query
     name = params.get("name", "").strip()
     start = params.get("after", "")
-    path = f"/v1/topics/{quote(topic, safe='')}"
+    path = _topic_path(visit)
     found = await visit.get(path, returns=TopicOut)
     subscriptions, after = await _find(
         visit, f"{path}/subscriptions", "subscription", _subscription_text, name, start, SHOWN_MAX
     )
-    sample = {each: params.get(each, "") for each in _SAMPLE_FIELDS}
+    sample = _sample(params)
     is_tested = bool(sample["try"]) and visit.refusal is None
+    dry_run = await _test_routing(visit, path, sample) if is_tested else None
     return await visit.render(
         "topic.html",
         topic=topic,
@@ -105,16 +108,31 @@ async def show(visit: Visit) -> web.Response:
         is_full=len(subscriptions) == SHOWN_MAX,
         sample=sample,
         kept_sample=sample if is_tested and _fits_url(sample) else {},
-        verdicts=await _test_routing(visit, path, sample) if is_tested else None,
+        dry_run=dry_run,
+        verdicts=dry_run and {each["subscription"]: each for each in dry_run["messages"][0]["subscriptions"]},
+        is_pending=is_pending,
     )
 
 
-async def _test_routing(visit: Visit, path: str, sample: dict[str, str]) -> dict[str, VerdictOut]:
-    message = {"body": sample["body"], "attributes": read_attributes(sample["attributes"])}
-    if sample["routing_key"]:
-        message["routing_key"] = sample["routing_key"]
-    dry_run = await visit.call("POST", f"{path}/messages?dry_run=true", message, returns=DryRunOut)
-    return {each["subscription"]: each for each in dry_run["messages"][0]["subscriptions"]}
+def _topic_path(visit: Visit) -> str:
+    return f"/v1/topics/{quote(visit.path_params['topic'], safe='')}"
+
+
+def _sample(params: Mapping[str, str]) -> dict[str, str]:
+    return {each: params.get(each, "") for each in _SAMPLE_FIELDS}
+
+
+async def _test_routing(visit: Visit, path: str, sample: dict[str, str]) -> DryRunOut:
+    """Ask for a dry run. An attribute that is a JSON array becomes a `String.Array`, as SNS sends it."""
+    attributes = read_attributes(sample["attributes"])
+    arrays = {name: json_text(value) for name, value in attributes.items() if isinstance(value, list)}
+    message = {
+        "body": sample["body"],
+        "attributes": attributes | arrays,
+        "attribute_types": dict.fromkeys(arrays, "String.Array"),
+        **{name: sample[name] for name in _OPTIONS if sample[name]},
+    }
+    return await visit.call("POST", f"{path}/messages?dry_run=true", message, returns=DryRunOut)
 
 
 def _fits_url(fields: dict[str, str]) -> bool:
@@ -127,8 +145,10 @@ async def post(visit: Visit) -> web.Response:
     If the message is short, redirect to a URL that has the message in its query string. The user can then reload and
     share the result.
     """
-    if _fits_url(visit.form):
-        return visit.redirect(f"{visit.request.rel_url.raw_path}?{urlencode(visit.form)}")
+    fields = {name: visit.form[name] for name in ("name", "after", *_SAMPLE_FIELDS) if visit.form.get(name)}
+    if _fits_url(fields):
+        await _test_routing(visit, _topic_path(visit), _sample(fields))  # a refusal belongs to the submitted form
+        return visit.redirect(f"{visit.request.rel_url.raw_path}?{urlencode(fields)}")
     return await show(visit)
 
 

@@ -7,6 +7,8 @@ import re
 from typing import NamedTuple
 
 NODE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,31}", re.ASCII)
+HTTP_PORT = 7700
+RAFT_PORT = 7800
 
 
 class AddressError(ValueError):
@@ -20,17 +22,19 @@ class Address(NamedTuple):
     port: int
 
     @classmethod
-    def parse(cls, text: str) -> Address:
-        """Read `HOST:PORT` or `[IPV6]:PORT`. Raises `AddressError`."""
+    def parse(cls, text: str, example_port: int = HTTP_PORT) -> Address:
+        """Read `HOST:PORT` or `[IPV6]:PORT`. Raises `AddressError`, whose message suggests `example_port`."""
         host, _, port = text.strip().rpartition(":")
         if "://" in host:
-            raise AddressError(f"{text!r} is a URL: write only HOST:PORT, such as 127.0.0.1:7700")
+            raise AddressError(f"{text!r} is a URL: write only HOST:PORT, such as 127.0.0.1:{example_port}")
         if host.startswith("[") and host.endswith("]"):
             host = host[1:-1]
         elif ":" in host:
-            raise AddressError(f"{text!r} is not an address: write an IPv6 host in brackets, such as [::1]:7700")
+            raise AddressError(
+                f"{text!r} is not an address: write an IPv6 host in brackets, such as [::1]:{example_port}"
+            )
         if not host or not port.isascii() or not port.isdigit() or not 1 <= int(port) <= 65535:
-            raise AddressError(f"{text!r} is not an address: HOST:PORT is expected, such as 127.0.0.1:7700")
+            raise AddressError(f"{text!r} is not an address: HOST:PORT is expected, such as 127.0.0.1:{example_port}")
         return cls(host, int(port))
 
     @property

@@ -357,9 +357,18 @@ class DryRunMessageOut(TypedDict):
     subscriptions: list[VerdictOut]
 
 
+class DryRunRefusalOut(TypedDict):
+    type: str
+    status: int
+    title: str
+    detail: str
+
+
 class DryRunOut(TypedDict):
     dry_run: bool
     messages: list[DryRunMessageOut]
+    refusal: NotRequired[DryRunRefusalOut]
+    partial: NotRequired[bool]
 
 
 class TopicOut(TypedDict):

@@ -515,7 +515,9 @@ class Leadership:
         """Answer a dry run, which matches messages against filters, when its turn comes."""
         budget = self._matching.budget
         if isinstance(query, PreviewPublish):
-            pieces = topics.preview_publish(self._store, query, budget)
+            pieces = topics.preview_publish(
+                self._store, query, budget, self._clock.now_ms() if self._clock.is_known else 0
+            )
             try:
                 outcome = yield from self._matching.with_timeout(pieces, request.arrived_s)
             except MatchingTooLongError:

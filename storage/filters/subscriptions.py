@@ -24,7 +24,7 @@ from trimaran.storage.operations.refusals import MATCHING_TOO_LONG, Refused
 from trimaran.storage.operations.topics import Verdict
 from trimaran.storage.records import Subscription, Topic
 from trimaran.storage.rules.publish import target_of
-from trimaran.storage.subscription_queues import PENDING_PATTERN, is_subscription_queue
+from trimaran.storage.subscription_queues import is_pending
 
 _BUDGET_CHECK_STEPS = 500
 """Steps between two checks of the budget: a few tenths of a millisecond."""
@@ -79,7 +79,7 @@ class SubscriptionTable:
         steps = _PATTERN_STEPS
         self.subscriptions[name] = subscription
         self.bytes += _SUBSCRIPTION_BYTES + len(subscription.filter)
-        if subscription.pattern == PENDING_PATTERN and is_subscription_queue(subscription.queue):
+        if is_pending(subscription.pattern, subscription.queue):
             return steps
         old = previous._filters.get(name) if previous and previous.subscriptions.get(name) == subscription else None
         try:
@@ -152,6 +152,8 @@ class SubscriptionTable:
             budget.spend(_PATTERN_STEPS)
             if name in self._broken:
                 why = f"this node cannot compile its pattern or filter: {self._broken[name]}"
+            elif is_pending(subscription.pattern, subscription.queue):
+                why = "its endpoint has not confirmed the subscription"
             elif name not in routed:
                 why = f"the routing key {routing_key!r} does not fit the pattern {subscription.pattern!r}"
             elif filter_ is not None:

@@ -7,10 +7,12 @@ from typing import Literal
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import LEVEL_MIN, NEEDED_QUEUES_LEVEL
+from trimaran.storage.levels import DRY_RUNS_LEVEL, LEVEL_MIN, NEEDED_QUEUES_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ROUTING_CHARACTERS_MAX, fits
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
+from trimaran.storage.options import Run
 from trimaran.storage.records import Routed
 from trimaran.storage.records.authorities import Actor
 from trimaran.storage.rights import Need, Right
@@ -169,6 +171,15 @@ class PreviewPublish(Returns["Verdicts"], frozen=True, tag=42):
 
     topic: str
     messages: list[Sample]
+    runs: list[Run] | None = None
+    """As in `Publish`. With None, the options are unknown, so the queues' limits and duplicates are not checked."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return LEVEL_MIN if self.runs is None else DRY_RUNS_LEVEL
+
+    def without_optional_values(self) -> PreviewPublish:
+        return self if self.runs is None else msgspec.structs.replace(self, runs=None)
 
 
 class GetRoutes(Returns["MessageRoutes"], frozen=True, tag=43):
@@ -256,6 +267,12 @@ class Verdicts(msgspec.Struct, array_like=True, frozen=True, tag=42):
     messages: list[list[Verdict]]
 
 
+class RehearsedVerdicts(Verdicts, frozen=True, tag=342):
+    """The verdicts of a dry run with `runs`, according to the real rule, and the refusal that the publish would get."""
+
+    refusal: Refused | None = None
+
+
 class MessageRoutes(msgspec.Struct, array_like=True, frozen=True, tag=43):
     """The queues to which one message was routed."""
 
@@ -265,4 +282,13 @@ class MessageRoutes(msgspec.Struct, array_like=True, frozen=True, tag=43):
 
 TopicOperation = PutTopic | DeleteTopic | PutSubscription | DeleteSubscription
 TopicQuery = GetTopic | ListTopics | ListSubscriptions | PreviewPublish | GetRoutes
-TopicOutcome = TopicPut | TopicInfo | TopicInfoWithUnrouted | TopicList | SubscriptionList | Verdicts | MessageRoutes
+TopicOutcome = (
+    TopicPut
+    | TopicInfo
+    | TopicInfoWithUnrouted
+    | TopicList
+    | SubscriptionList
+    | Verdicts
+    | RehearsedVerdicts
+    | MessageRoutes
+)

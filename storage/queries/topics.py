@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.authorities import interruption_of, of_subscription
 from trimaran.storage.base.protocols import State
-from trimaran.storage.block import StoredMessage
+from trimaran.storage.block import StoredMessage, encode_block
 from trimaran.storage.filters.budget import Budget, Resumable, run_to_completion
-from trimaran.storage.filters.subscriptions import compile_subscriptions, find_topic
+from trimaran.storage.filters.subscriptions import (
+    MatchingTooLongError,
+    SubscriptionTable,
+    compile_subscriptions,
+    find_topic,
+)
 from trimaran.storage.levels import BALANCES_LEVEL, read_level
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, RECEIVE_BYTES_MAX
 from trimaran.storage.operations.entry import Outcome
+from trimaran.storage.operations.publish import Publish, Published, originals_of
 from trimaran.storage.operations.refusals import MALFORMED, ROUTES_NOT_FOUND, TOPIC_NOT_FOUND, Refused
 from trimaran.storage.operations.topics import (
     GetRoutes,
@@ -21,6 +29,7 @@ from trimaran.storage.operations.topics import (
     ListTopics,
     MessageRoutes,
     PreviewPublish,
+    RehearsedVerdicts,
     SubscriptionInfo,
     SubscriptionList,
     TopicInfo,
@@ -30,6 +39,7 @@ from trimaran.storage.operations.topics import (
     Verdict,
     Verdicts,
 )
+from trimaran.storage.overlay import rehearse
 from trimaran.storage.placement import listed
 from trimaran.storage.records import Placed, Routed, Topic
 from trimaran.storage.roles import TOPICS
@@ -123,36 +133,85 @@ def _queue_problem(state: State, topic: Topic, queue: str) -> str:
     return ""
 
 
-def preview_publish(state: State, query: PreviewPublish, budget: Budget) -> Resumable[Outcome]:
-    """Compute incrementally which subscriptions would receive the messages."""
+def preview_publish(state: State, query: PreviewPublish, budget: Budget, now_ms: int = 0) -> Resumable[Outcome]:
+    """Compute incrementally which subscriptions would receive the messages at `now_ms`, or at the state's time."""
     topic = find_topic(state, query.topic)
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
     table = yield from compile_subscriptions(state, topic, budget)
-    problems = {}
+    problems: dict[str, str] = {}
     for name, known in table.subscriptions.items():
         is_stopped = interruption_of(state, of_subscription(known)) is not None
         problems[name] = "it is stopped" if is_stopped else _queue_problem(state, topic, known.queue)
     messages = []
     for sample in query.messages:
         part = StoredMessage(memoryview(sample.body + sample.properties), len(sample.body))
-        taken: set[str] = set()
-        verdicts = yield from table.verdicts(sample.routing_key, part, budget)
-        messages.append([_adjusted(verdict, problems, taken) for verdict in verdicts])
-    return Verdicts(messages)
+        messages.append((yield from table.verdicts(sample.routing_key, part, budget)))
+    if query.runs is None:
+        return Verdicts([list(_assumed(verdicts, problems)) for verdicts in messages])
+    outcome = yield from _rehearse(state, query, table, budget, now_ms)
+    if isinstance(outcome, Refused):
+        why = "the publish would be refused"
+        refused = [[_declined(each, why) if each.takes else each for each in verdicts] for verdicts in messages]
+        return RehearsedVerdicts(refused, outcome)
+    return RehearsedVerdicts([list(_actual(each, problems, outcome, at)) for at, each in enumerate(messages)])
 
 
-def _adjusted(verdict: Verdict, problems: dict[str, str], taken: set[str]) -> Verdict:
-    """Adjust a filter's verdict: the queue may be missing, or may already receive the message by another
-    subscription.
-    """
-    if not verdict.takes:
-        return verdict
-    why = problems[verdict.subscription]
-    if not why and verdict.queue in taken:
-        why = f"queue {verdict.queue} gets it by another subscription"
-    taken.add(verdict.queue)
-    return msgspec.structs.replace(verdict, takes=not why, why=why)
+def _rehearse(
+    state: State, query: PreviewPublish, table: SubscriptionTable, budget: Budget, now_ms: int
+) -> Resumable[Published | Refused]:
+    """Route the messages as the leader does, and run the rule of a publish without keeping its writes."""
+    block = encode_block([(each.body, each.properties) for each in query.messages])
+    publish = Publish(query.topic, len(query.messages), [each.routing_key for each in query.messages], query.runs or [])
+    try:
+        targets = yield from table.targets(publish, memoryview(block), budget)
+    except MatchingTooLongError as error:
+        return error.refusal
+    outcome = rehearse(state, msgspec.structs.replace(publish, targets=targets, version=table.version), block, now_ms)
+    assert isinstance(outcome, Published | Refused)
+    return outcome
+
+
+def _actual(verdicts: list[Verdict], problems: dict[str, str], outcome: Published, position: int) -> Iterator[Verdict]:
+    """Replace the filters' verdicts on one message with what the publish has done. `problems` only explain it."""
+    copies = {
+        one.subscription: (one.queue, placed.duplicate)
+        for one in outcome.routed
+        for placed in one.placed
+        if placed.first <= position < placed.first + placed.count
+    }
+    served = {verdict.queue for verdict in verdicts if verdict.subscription in copies}
+    is_repeat = position in originals_of(outcome)
+    for verdict in verdicts:
+        queue, is_duplicate = copies.get(verdict.subscription, ("", False))
+        obstacle = problems[verdict.subscription]
+        full = f"queue {verdict.queue} refuses it"
+        if not verdict.takes or (queue == verdict.queue and not is_duplicate):
+            yield verdict
+        elif is_repeat or is_duplicate:
+            yield _declined(verdict, f"it is a duplicate in {'the topic' if is_repeat else f'queue {queue}'}")
+        elif queue:
+            yield Verdict(verdict.subscription, queue, True, f"{obstacle or full}, so it goes to the dead-letter queue")
+        else:
+            yield _declined(verdict, obstacle or (_shared(verdict) if verdict.queue in served else full))
+
+
+def _assumed(verdicts: list[Verdict], problems: dict[str, str]) -> Iterator[Verdict]:
+    """Adjust the filters' verdicts on one message whose options are unknown, as the last release does."""
+    taken: set[str] = set()
+    for verdict in verdicts:
+        why = problems[verdict.subscription] or (_shared(verdict) if verdict.queue in taken else "")
+        yield _declined(verdict, why) if verdict.takes and why else verdict
+        if verdict.takes:
+            taken.add(verdict.queue)
+
+
+def _shared(verdict: Verdict) -> str:
+    return f"queue {verdict.queue} gets it by another subscription"
+
+
+def _declined(verdict: Verdict, why: str) -> Verdict:
+    return msgspec.structs.replace(verdict, takes=False, why=why)
 
 
 def _routes(state: State, topic: Topic, message_id: int) -> Outcome:

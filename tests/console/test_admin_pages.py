@@ -13,13 +13,11 @@ from tests.api.recorded import Recorded
 from tests.api.validated_requests import ask, send
 from tests.console.test_pages import HOSTILE, WIRE_BYTES_MAX
 from tests.console.visitor import Visitor, visited
-from trimaran.api.console.cluster import stoppable_nodes
 from trimaran.api.console.pages import FILES
 from trimaran.api.console.visit import DIRECTORY
 from trimaran.api.native.overview import flow
 from trimaran.api.native.overview.flow_history import ALL_QUEUES, series_of
 from trimaran.api.native.problems import report as problems
-from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import LocalReadResponse
 from trimaran.cluster.replica.reset import REPLICA_DAMAGED
 from trimaran.storage.operations.queues import ListQueues, QueueList
@@ -98,22 +96,6 @@ async def test_content_search_highlights_and_escapes_matches() -> None:
         page = await visitor.get("/queues/jobs?contains=<IMG")
         assert "<mark>&lt;img</mark>" in page.source
         assert ("hay" in page.text, "img" in page.tags, page.tags.count("script")) == (False, False, 1)
-
-
-@pytest.mark.parametrize(
-    ("third", "stoppable"),
-    [
-        (NodeStatus("c", "", True), "abc"),
-        (NodeStatus("c", "", False), "c"),
-        (NodeStatus("c", "", True, "learner"), "c"),
-        (NodeStatus("c", "", True, held_index=1), "c"),
-        (NodeStatus("c", "", True, copy_percent=50), "c"),
-        (NodeStatus("c", "", True, trouble="damaged"), "c"),
-    ],
-)
-def test_node_is_safe_to_stop_if_a_healthy_majority_remains(third: NodeStatus, stoppable: str) -> None:
-    nodes = [NodeStatus("a", "", True), NodeStatus("b", "", True), third]
-    assert stoppable_nodes(Status("a", nodes, [ShardStatus(0, "a", 1, 10**6, 10**6)])) == set(stoppable)
 
 
 async def test_membership_changes_work_and_are_audited() -> None:

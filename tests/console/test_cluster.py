@@ -17,7 +17,7 @@ from tests.console.browser import Browser
 from tests.console.test_shards import status
 from tests.console.visitor import Visitor, visited
 from tests.shards.offline import REPLICAS, sharded_gateway
-from trimaran.api.console import queues
+from trimaran.api.console import charts, queues
 from trimaran.api.native.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory, series_of
 from trimaran.api.native.overview.flow_recorder import FlowRecorder
 from trimaran.cluster.network.wire import ResourcesResponse
@@ -97,3 +97,15 @@ async def test_header_fits_one_line_at_1280_pixels(chromium: Browser, monkeypatc
         await tab.go(f"http://127.0.0.1:{node.port}/console/dead-letters", width=1280 - 17)  # less a scroll bar
         assert "Sign out" in await tab.run("document.querySelector('header').innerText")
         assert await tab.run("document.querySelector('header').offsetHeight") < 55
+
+
+async def test_charts_label_a_point_with_the_end_of_its_interval_in_every_range() -> None:
+    def flow(step_ms: int, at: str) -> dict:
+        sample = {"timestamp": f"2026-01-01T{at}Z", "in_per_s": 0, "out_per_s": 0, "ready": 5, "oldest_ms": 0}
+        return {"in_per_s": 0, "out_per_s": 0, "step_ms": step_ms, "samples": [sample | {"drain_ms": None}]}
+
+    fine, coarse = (
+        await charts.draw(flow(10_000, "12:00:50"), "15m", 0),
+        await charts.draw(flow(60_000, "12:00:00"), "2h", 0),
+    )
+    assert fine.times == coarse.times == ["12:00:50"]

@@ -13,7 +13,6 @@ from tests.console.test_browser import faults
 from tests.console.test_pages import HOSTILE
 from tests.console.visitor import Visitor, visited
 from tests.shards.bodies import MOVE, SPLIT, change, current, replica, sharded, unsharded
-from trimaran.api.console.cluster import stoppable_nodes
 from trimaran.api.native.admin.shards import routes
 from trimaran.api.native.admin.shards.formats import ShardsOut
 from trimaran.cluster.client.errors import ClusterError
@@ -131,10 +130,6 @@ async def test_cluster_page_shows_data_shards_and_a_healthy_ninth_node(monkeypat
     assert "n4 follower state healthy holds shard 2 (leader)" in page.text
     assert "n9 learner state healthy holds no data shard votes not in shard 0, which has its 8 voters" in page.text
     assert "unhealthy" not in page.source
-
-
-def test_node_that_a_data_shard_needs_is_not_safe_to_stop() -> None:
-    assert stoppable_nodes(status(down="n5")) == {"n1", "n2", "n3", "n5", "n7", "n8", "n9"}
 
 
 async def test_header_of_a_sharded_cluster_fits_in_one_row(chromium: Browser, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1130,6 +1130,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
     for topic in names(keys.TOPICS):
         yield from (topics.GetTopic(topic), topics.ListSubscriptions(topic), topics.GetRoutes(topic, 1))
         yield topics.PreviewPublish(topic, [topics.Sample("a.b", b"{}", b"")])
+        yield topics.PreviewPublish(topic, [topics.Sample("a.b", b"{}", b"")], [])
     yield from map(schedules.GetSchedule, names(keys.SCHEDULES))
     for workflow in [decode_workflow(value) for key, value in state.items() if key.startswith(b"Cw")][:3]:
         queue = workflow.queues[-1]

@@ -10,7 +10,7 @@ import pytest
 
 from tests.processes.nodes import Cluster
 from tests.waiting import eventually
-from trimaran.cli.upgrade import reasons_against_stopping
+from trimaran.api.health.stopping import reasons_against_stopping
 
 pytestmark = pytest.mark.processes
 

@@ -13,9 +13,9 @@ from tests.api.validated_requests import ask
 from tests.manual.pages import ROOT
 from tests.shards.offline import MAP, REPLICAS, STEPS, sharded_gateway
 from tests.shards.test_operation import SPLIT, Sharded, problems, readiness, scrape
+from trimaran.api.health.stopping import reasons_against_stopping
 from trimaran.api.monitoring.metrics import routes
 from trimaran.cli.cluster import _log_state
-from trimaran.cli.upgrade import reasons_against_stopping
 from trimaran.cluster.diagnosis.missing_data import FIND_LEADER_S
 from trimaran.cluster.diagnosis.own_replicas import OwnReplicas
 from trimaran.node.service_state import ServiceState

@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 from cyclopts import App, Parameter
 
+from trimaran.api.health.replicas import is_ready, replicas_by_shard
 from trimaran.api.responses import NodeStatus, Status
 from trimaran.cli.backup.cluster_state import forget_backups, resume
 from trimaran.cli.resync import resync
@@ -17,7 +18,6 @@ from trimaran.cli.terminal.client import Client, Refused, Unavailable
 from trimaran.cli.terminal.output import CommandError, Exit, print_line, print_stderr, print_table
 from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
 from trimaran.cli.terminal.prompt import Yes, confirm
-from trimaran.cli.terminal.replicas import is_ready, replicas_by_shard
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.upgrade import may_stop, upgrade
 

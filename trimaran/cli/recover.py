@@ -125,10 +125,10 @@ def _check_choice(node: Survivor, has_chosen: bool) -> None:
 
 
 def _check_address(text: str) -> None:
-    from trimaran.api.input.addresses import Address, AddressError
+    from trimaran.api.input.addresses import RAFT_PORT, Address, AddressError
 
     try:
-        Address.parse(text)
+        Address.parse(text, RAFT_PORT)
     except AddressError as error:
         raise UsageError(f"--address: {error}") from error
 

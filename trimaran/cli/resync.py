@@ -6,13 +6,13 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
+from trimaran.api.health.replicas import leader_of, replicas_by_shard
 from trimaran.api.responses import NodeStatus, ResyncOut, Status
 from trimaran.cli.scrub import run_scrub
 from trimaran.cli.terminal.client import Client, Unavailable
 from trimaran.cli.terminal.output import CommandError, printable
 from trimaran.cli.terminal.polling import Poller
 from trimaran.cli.terminal.prompt import Yes, confirm
-from trimaran.cli.terminal.replicas import leader_of, replicas_by_shard
 from trimaran.cli.terminal.runner import Result, runner
 
 

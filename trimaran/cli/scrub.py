@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from contextlib import suppress
 from math import inf
 from typing import Annotated, Final
 
 from cyclopts import Parameter
 
+from trimaran.api.health.replicas import replicas_by_shard
+from trimaran.api.health.scrubs import scrub_result
 from trimaran.api.responses import NodeStatus, ScrubStartedOut, Status
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import CommandError, Exit, print_table
 from trimaran.cli.terminal.polling import Poller
-from trimaran.cli.terminal.replicas import in_shard, replicas_by_shard
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cluster.raft.names import node_of
 
@@ -54,7 +54,7 @@ def run_scrub(client: Client, timeout_s: int) -> Result:
     requested_ms = {0: started["asked_ms"]} | {each["shard"]: each["asked_ms"] for each in started.get("shards", ())}
     response = _wait(client, requested_ms, before, timeout_s)
     replicas = _replicas(response)
-    found = {in_shard(shard, cause) for (shard, _), replica in replicas.items() for cause in _problems(shard, replica)}
+    found = {cause for node in {node for _, node in replicas} for cause in scrub_result(response, node).problems}
     found |= {f"shard {each['shard']} was not verified: {each['cause']}" for each in started.get("failures", ())}
     warnings = [f"trimaran: {cause}" for cause in sorted(found)]
     return Result(response, lambda: _print_results(replicas), warnings, Exit.FAILED if found else Exit.DONE)
@@ -69,19 +69,6 @@ def _print_results(replicas: _Replicas) -> None:
     rows = [[*key, *(each["scrub"] and each["scrub"][count] for count in counts)] for key, each in replicas.items()]
     first = 0 if any(shard for shard, _ in replicas) else 1
     print_table(("shard", "node", *counts)[first:], (row[first:] for row in rows), numbers=("shard", *counts))
-
-
-def _problems(shard: int, replica: NodeStatus) -> Iterator[str]:
-    if scrub := replica["scrub"]:
-        for name, cause in scrub["ailing"].items():
-            yield f"{node_of(name)} is damaged: {cause}"
-        if scrub["damaged_messages"] or scrub["known_finding"]:
-            yield "there is damage that no repair removes. For the details: trimaran doctor"
-        if scrub["disagreement"] is not None:
-            option = f" --shard {shard}" if shard else ""
-            yield f"{scrub['disagreement']}. To resolve it: trimaran cluster resync{option}"
-    if not replica["reachable"]:
-        yield f"{replica['name']} is unreachable, and was not verified"
 
 
 def _damaged(replicas: _Replicas) -> set[tuple[int, str]]:

@@ -22,6 +22,7 @@ from trimaran.cli.terminal.client import Client, Connect, Refused, explaining_un
 from trimaran.cli.terminal.messages import as_message, read_attributes, read_body
 from trimaran.cli.terminal.output import (
     CommandError,
+    Exit,
     UsageError,
     json_option,
     print_line,
@@ -222,7 +223,7 @@ def publish(
     routing_key: Annotated[str, Parameter(help="The key that subscriptions' patterns match.")] = "",
     attribute: Annotated[tuple[str, ...], Parameter(alias="-a", help="An attribute as NAME=VALUE; repeatable.")] = (),
     group: Annotated[str | None, Parameter(help="The message's group.")] = None,
-    dry_run: Annotated[bool, Parameter(help="Show which subscriptions match, and publish nothing.")] = False,
+    dry_run: Annotated[bool, Parameter(help="Show where the message would go, and publish nothing.")] = False,
 ) -> Result:
     """Publish a message atomically to the queues of all matching subscriptions.
 
@@ -240,7 +241,7 @@ def publish(
     batch = {"messages": [message]}
     if dry_run:
         verdicts = connect().request("POST", f"{path}?dry_run=true", batch, returns=DryRunOut)
-        return Result(verdicts, lambda: _print_verdicts(verdicts["messages"][0]))
+        return _dry_run_result(verdicts)
     advice = "The message may have been published. Before you repeat this, look for it in the subscribed queues."
     with explaining_unknown_outcome(advice):
         published = connect().request("POST", path, batch, returns=PublishedOut)
@@ -277,12 +278,22 @@ def _print_routes(result: RoutedOut) -> None:
     print_table(columns, rows, numbers=("message id",))
 
 
+def _dry_run_result(found: DryRunOut) -> Result:
+    warnings = []
+    if "refusal" in found:
+        warnings.append(f"trimaran: the publish would be refused: {found['refusal']['detail']}")
+    if "partial" in found:
+        warnings.append("trimaran: limits and duplicates are not checked until the upgrade is finished")
+    code = Exit.FAILED if "refusal" in found else Exit.DONE
+    return Result(found, lambda: _print_verdicts(found["messages"][0]), warnings, code)
+
+
 def _print_verdicts(result: DryRunMessageOut) -> None:
     rows = (
         [each["subscription"], each["queue"], each["takes"], each.get("why")]
         for each in sorted(result["subscriptions"], key=lambda each: not each["takes"])
     )
-    print_table(("subscription", "queue", "matches", "why not"), rows)
+    print_table(("subscription", "queue", "receives", "why"), rows)
 
 
 def _path(topic: str, subscription: str) -> str:

@@ -10,7 +10,8 @@ from typing import Annotated, TypedDict
 from cyclopts import App, Parameter
 
 from trimaran import __version__
-from trimaran.api.responses import EncryptionOut, LevelOut, NodeStatus, ProblemsOut, Status
+from trimaran.api.health.stopping import REPORT_LAG_MS, NeverSafeError, StopCheck, reasons_against_restart
+from trimaran.api.responses import EncryptionOut, LevelOut, ProblemsOut, Status
 from trimaran.cli import old_retention
 from trimaran.cli.setup import encryption
 from trimaran.cli.terminal.client import Client, Unavailable
@@ -25,13 +26,10 @@ from trimaran.cli.terminal.output import (
 )
 from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
 from trimaran.cli.terminal.prompt import Yes, confirm, is_declined
-from trimaran.cli.terminal.replicas import in_shard, is_ready, leader_of, replicas_by_shard
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.storage.base.wording import counted
 from trimaran.storage.levels import LAST_RELEASE, LEVEL_SERVED, UNLIMITED_RETENTION_LEVEL
 
-REPORT_LAG_MS = 1000
-"""The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
 KEY_CHECK_TIMEOUT_S = 10.0
 """The longest wait for a node to check its files again."""
 KEY_POLL_S = 0.1
@@ -104,15 +102,14 @@ def _wait_until_safe(client: Client, node: str, wait_s: float, ignores_keys: boo
     with suppress(Unavailable):
         _wait_for_file_check(client, node)
     poller = Poller(client, printable(f"Do not stop {node} until the cluster responds."), wait_s, outage_s=inf)
-    needed_indexes: dict[int, int | None] = {}
+    check = StopCheck()
     shown: list[str] = []
     for cluster in poller.responses("GET", "/v1/cluster", returns=Status):
         reasons = _reasons_against_restart(client, node, ignores_keys=ignores_keys)
-        if cluster.get("shards_changing"):
-            reasons.append("the shards are being changed")
-        for shard in replicas_by_shard(cluster):
-            needed_indexes[shard] = needed_indexes.get(shard) or leader_index(cluster, shard)
-            reasons += reasons_against_stopping(cluster, node, needed_indexes[shard], shard)
+        try:
+            reasons += check.reasons(cluster, node)
+        except NeverSafeError as error:
+            raise CommandError(printable(str(error))) from None
         if poller.is_late or not reasons:
             break
         if poller.report(f"waiting: {'; '.join(reasons)}", after_s=REMINDER_S if reasons == shown else PROGRESS_S):
@@ -149,72 +146,7 @@ def _reasons_against_restart(client: Client, node: str, *, ignores_keys: bool = 
         problems = client.request("GET", "/v1/problems", returns=ProblemsOut)["problems"]
     except Unavailable:
         return ["its files could not be checked"]
-    codes = {"restart-would-fail"} if ignores_keys else {"restart-would-fail", "tls-files-unusable"}
-    own = (each for each in problems if each["code"] in codes and each.get("node") == node)
-    reasons = [f"{each['what']}. {each['remedy']}" for each in own]
-    if ignores_keys:
-        return reasons
-    for nodes, last_resort in (
-        (found["nodes"], "To give it a new key and an empty disk, add --ignore-missing-key"),
-        (found["seal"]["nodes"], "If every copy is lost, see trimaran keys reset --help"),
-    ):
-        for each in nodes:
-            if each["node"] == node and each["state"] == "key-missing":
-                reasons.append(f"{each['next_step']} {last_resort}")
-    return reasons
-
-
-def leader_index(cluster: Status, shard: int = 0) -> int | None:
-    """Return the last index in the log of a shard's leader, or None if no leader is known."""
-    leader = leader_of(cluster, shard)
-    return next((node["held_index"] for node in replicas_by_shard(cluster)[shard] if node["name"] == leader), None)
-
-
-def reasons_against_stopping(cluster: Status, name: str, needed_index: int | None, shard: int = 0) -> list[str]:
-    """Return why a shard needs the node `name`; empty if it does not. Raises `CommandError` if waiting cannot help."""
-    nodes = replicas_by_shard(cluster)[shard]
-    if shard and name not in {node["name"] for node in nodes}:
-        return []
-    if not nodes:
-        return [f"{cluster['node']} is still starting"]
-    if name not in {node["name"] for node in nodes}:
-        raise CommandError(printable(f"{name} is not a member: name one of {', '.join(n['name'] for n in nodes)}"))
-    voters = [node for node in nodes if node["role"] == "voter"]
-    others = [node for node in voters if node["name"] != name]
-    majority = len(voters) // 2 + 1
-    if len(others) < majority and shard:
-        if cluster.get("shards_changing"):  # the change may add a replica
-            return [in_shard(shard, "it has too few replicas")]
-        raise CommandError(
-            f"{name} cannot stop without an outage of shard {shard}: a shard needs three replicas for that, and this "
-            f"one has {len(voters)}. Give it more (see trimaran shards), or accept the outage"
-        )
-    if len(others) < majority:
-        raise CommandError(
-            f"{name} cannot stop without an outage: a cluster needs three voters for that, and this one has "
-            f"{len(voters)}. Add nodes with trimaran cluster add, or accept the outage"
-        )
-    if needed_index is None or leader_of(cluster, shard) is None:
-        return [in_shard(shard, "no leader is known")]
-    # If so many disks are full that sends are refused already, full nodes count as ready. The remedy is a restart with
-    # a higher limit, which this check must not block.
-    if 2 * sum("shortage" in node for node in voters) >= len(voters):
-        others = [node | {"trouble": None} if is_ready(node) else node for node in others]
-    reasons = [f"{node['name']} {reason}" for node in others if (reason := _not_ready_reason(node, needed_index))]
-    return [in_shard(shard, reason) for reason in reasons] if len(others) - len(reasons) < majority else []
-
-
-def _not_ready_reason(node: NodeStatus, needed_index: int) -> str | None:
-    """Return why the cluster cannot count on a node, or None."""
-    if not node["reachable"]:
-        return "is unreachable"
-    if node["trouble"] is not None:
-        return f"is not ready ({node['trouble']})"
-    if node["copy_percent"] is not None:
-        return f"is catching up from a snapshot ({node['copy_percent']} %)"
-    if (node["held_index"] or 0) < needed_index:
-        return f"is catching up (entry {node['held_index'] or 0:,} of {needed_index:,})"
-    return None
+    return reasons_against_restart(node, found, problems, ignores_keys=ignores_keys)
 
 
 @upgrade.default

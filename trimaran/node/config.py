@@ -13,7 +13,7 @@ from typing import Annotated, Any, get_args
 import msgspec
 from msgspec.structs import FieldInfo
 
-from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
+from trimaran.api.input.addresses import HTTP_PORT, NODE_NAME, RAFT_PORT, Address, AddressError
 from trimaran.api.input.admin_key import AdminKey, read_admin_key
 from trimaran.api.input.container import in_container
 from trimaran.api.input.gateway_settings import GatewaySettings
@@ -32,9 +32,9 @@ class ConfigError(Exception):
     """The configuration is invalid. The message names the value, its source and the expected form."""
 
 
-def _address(text: str) -> Address:
+def _address(text: str, example_port: int = HTTP_PORT) -> Address:
     try:
-        return Address.parse(text)
+        return Address.parse(text, example_port)
     except AddressError as error:
         raise ConfigError(str(error)) from None
 
@@ -247,7 +247,7 @@ def check(config: Config) -> None:
     if not NODE_NAME.fullmatch(config.node):
         raise ConfigError(f"--node {config.node!r}: use 1 to 32 letters, digits, - and _, starting with a letter")
     http = _address(config.http)
-    raft = _address(config.raft) if config.raft else None
+    raft = _address(config.raft, RAFT_PORT) if config.raft else None
     if raft is not None and http.port == raft.port:
         raise ConfigError(f"--http {http} and --raft {raft} use the same port: give each its own")
     if config.liveness_port and config.liveness_port in (http.port, raft and raft.port):
@@ -323,7 +323,7 @@ def _check_peers(config: Config, raft: Address | None) -> None:
     for name, text in config.peers.items():
         if not NODE_NAME.fullmatch(name):
             raise ConfigError(f"--peers {name!r}: use 1 to 32 letters, digits, - and _, starting with a letter")
-        address = _address(text)
+        address = _address(text, RAFT_PORT)
         if address.host == "*":
             raise ConfigError(f"--peers {name}={address}: name the host at which the other nodes reach {name}")
         if address in seen:

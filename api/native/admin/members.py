@@ -17,7 +17,7 @@ from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
-from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
+from trimaran.api.input.addresses import NODE_NAME, RAFT_PORT, Address, AddressError
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import Route, Section
 from trimaran.cluster.audit import Detail
@@ -68,7 +68,7 @@ def _name(request: web.Request) -> str:
 async def _address(request: web.Request) -> str:
     params = await read(request, MemberIn)
     try:
-        return str(Address.parse(params.address))
+        return str(Address.parse(params.address, RAFT_PORT))
     except AddressError as error:
         raise invalid("$.address", str(error), "Send HOST:PORT of the node's raft port.") from None
 

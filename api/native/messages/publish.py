@@ -27,7 +27,7 @@ from trimaran.storage.filters.patterns import PatternError, split_routing_key
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.publish import Publish, originals_of
 from trimaran.storage.operations.refusals import MATCHING_TOO_LONG, SUBSCRIBED_QUEUE_MISSING, Refused
-from trimaran.storage.operations.topics import GetRoutes, PreviewPublish, Sample
+from trimaran.storage.operations.topics import GetRoutes, PreviewPublish, RehearsedVerdicts, Sample
 from trimaran.storage.options import Run
 from trimaran.storage.records import Routed
 from trimaran.storage.rights import Right
@@ -97,7 +97,7 @@ class PublishedOut(msgspec.Struct):
 
 
 class VerdictOut(msgspec.Struct):
-    """Whether a subscription matches a message, and if not, why."""
+    """Whether a subscription would receive a message. `why` says why not, or why `queue` is its dead-letter queue."""
 
     subscription: str
     queue: str
@@ -112,11 +112,24 @@ class DryRunMessageOut(msgspec.Struct):
     subscriptions: list[VerdictOut]
 
 
+class DryRunRefusalOut(msgspec.Struct):
+    """The main fields of the error that the publish would get."""
+
+    type: str
+    status: int
+    title: str
+    detail: str
+
+
 class DryRunOut(msgspec.Struct):
     """The result of a dry run: the queues that each message would go to."""
 
     dry_run: bool
     messages: list[DryRunMessageOut]
+    refusal: DryRunRefusalOut | UnsetType = UNSET
+    partial: (
+        Annotated[bool, describe("True during an upgrade: limits and duplicates were not checked.")] | UnsetType
+    ) = UNSET
 
 
 async def publish_messages(request: web.Request) -> web.Response:
@@ -129,8 +142,9 @@ async def publish_messages(request: web.Request) -> web.Response:
     params = await read_either(request, PublishIn, PackedPublishIn)
     if not is_dry_run:
         return respond(request, await publish(partial(submit, request), topic, params, trace_of(request.headers)), 201)
-    _, keys, encoded, _ = _encode(params, trace_of(request.headers))
-    return await _preview(request, topic, [Sample(key, *each) for key, each in zip(keys, encoded, strict=True)])
+    place, keys, encoded, runs = _encode(params, trace_of(request.headers))
+    samples = [Sample(key, *each) for key, each in zip(keys, encoded, strict=True)]
+    return respond(request, await _preview(request, PreviewPublish(topic, samples, runs), place))
 
 
 def _encode(
@@ -168,19 +182,20 @@ async def publish(
     return PublishedOut(messages)
 
 
-async def _preview(request: web.Request, topic: str, samples: list[Sample]) -> web.Response:
-    if len(samples) > DRY_RUN_MESSAGES_MAX:
+async def _preview(request: web.Request, preview: PreviewPublish, place: str) -> DryRunOut:
+    if len(preview.messages) > DRY_RUN_MESSAGES_MAX:
         detail = f"a dry run takes at most {DRY_RUN_MESSAGES_MAX} messages"
         raise invalid("$.messages", detail, "Send fewer messages.", DRY_RUN_MESSAGES_MAX)
-    found = (await submit(request, PreviewPublish(topic, samples))).outcome
+    found = (await submit(request, preview)).outcome
     messages = []
     for verdicts in found.messages:
-        subscriptions = [
-            VerdictOut(each.subscription, each.queue, each.takes, UNSET if each.takes else each.why)
-            for each in verdicts
-        ]
+        subscriptions = [VerdictOut(each.subscription, each.queue, each.takes, each.why or UNSET) for each in verdicts]
         messages.append(DryRunMessageOut([each.queue for each in verdicts if each.takes], subscriptions))
-    return respond(request, DryRunOut(True, messages))
+    if not isinstance(found, RehearsedVerdicts):
+        return DryRunOut(True, messages, partial=True)
+    if found.refusal is None:
+        return DryRunOut(True, messages)
+    return DryRunOut(True, messages, msgspec.convert(_problem(found.refusal, place).document, DryRunRefusalOut))
 
 
 async def get_routes(request: web.Request) -> web.Response:

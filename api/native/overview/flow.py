@@ -33,8 +33,8 @@ class FlowSampleOut(msgspec.Struct):
     out_per_s: Annotated[
         float, describe("Messages acked, dead-lettered, moved, expired, dropped or deleted, but not purged.")
     ]
-    ready: Annotated[Count, describe("The peak number of ready messages in the interval.")]
-    oldest_ms: Annotated[Count, describe("The peak age of the oldest ready message in the interval.")]
+    ready: Annotated[Count, describe("The most ready messages at any of the interval's samples, 10 s apart.")]
+    oldest_ms: Annotated[Count, describe("The highest sampled age of the oldest ready message.")]
     drain_ms: Annotated[Count | None, describe("The time to drain at these rates; null if it is not draining.")]
 
 

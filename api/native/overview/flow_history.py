@@ -95,7 +95,7 @@ Measured = tuple[int, int, int, int]
 
 
 class Sample(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One interval of `covered_ms`: messages that entered (`came`) and left (`went`), and the peak depth and age."""
+    """One interval of `covered_ms`: messages that `came` and `went`, and the highest sampled depth and age."""
 
     at_s: int
     series: int

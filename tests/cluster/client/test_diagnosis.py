@@ -12,8 +12,8 @@ import pytest
 
 from tests.shards.offline import MAP, NODES, REPLICAS, OfflineRouter
 from trimaran.api.aws.calls import out_of_space
+from trimaran.api.health.stopping import reasons_against_stopping
 from trimaran.api.http.problem import refused
-from trimaran.cli.upgrade import reasons_against_stopping
 from trimaran.cluster.diagnosis.full_stores import describe_full_stores
 from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.cluster.leader.disk_space import STORE_FULL, ClusterDiskSpace
