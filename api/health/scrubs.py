@@ -18,24 +18,33 @@ class ScrubResult(NamedTuple):
     damages: int
     repairs: int
     problems: list[str]
-    """The damage that remains, and the replicas that were not verified."""
 
 
 def scrub_result(cluster: Status, node: str) -> ScrubResult:
     """Combine the results of all replicas of a node."""
-    own = {
-        shard: each
-        for shard, replicas in replicas_by_shard(cluster).items()
-        for each in replicas
-        if each["name"] == node
-    }
+    own = _replicas_of(cluster, node)
     scrubs = [each["scrub"] for each in own.values() if each["scrub"]]
     return ScrubResult(
         min((each["scrub"]["ended_ms"] if each["scrub"] else 0 for each in own.values()), default=0),
         sum(each["damages"] for each in scrubs),
         sum(each["repairs"] for each in scrubs),
-        [in_shard(shard, cause) for shard, replica in own.items() for cause in _problems(shard, replica)],
+        scrub_problems(cluster, node),
     )
+
+
+def scrub_problems(cluster: Status, node: str) -> list[str]:
+    """Describe the damage that a node's replicas know of, and those of them that were not verified."""
+    own = _replicas_of(cluster, node)
+    return [in_shard(shard, cause) for shard, replica in own.items() for cause in _problems(shard, replica)]
+
+
+def _replicas_of(cluster: Status, node: str) -> dict[int, NodeStatus]:
+    return {
+        shard: each
+        for shard, replicas in replicas_by_shard(cluster).items()
+        for each in replicas
+        if each["name"] == node
+    }
 
 
 def _problems(shard: int, replica: NodeStatus) -> Iterator[str]:

@@ -151,8 +151,11 @@ def preview_publish(state: State, query: PreviewPublish, budget: Budget, now_ms:
         return Verdicts([list(_assumed(verdicts, problems)) for verdicts in messages])
     outcome = yield from _rehearse(state, query, table, budget, now_ms)
     if isinstance(outcome, Refused):
-        why = "the publish would be refused"
-        refused = [[_declined(each, why) if each.takes else each for each in verdicts] for verdicts in messages]
+        whys = {name: problem or "the publish would be refused" for name, problem in problems.items()}
+        refused = [
+            [_declined(each, whys[each.subscription]) if each.takes else each for each in verdicts]
+            for verdicts in messages
+        ]
         return RehearsedVerdicts(refused, outcome)
     return RehearsedVerdicts([list(_actual(each, problems, outcome, at)) for at, each in enumerate(messages)])
 

@@ -76,13 +76,17 @@ async def test_publish_dry_run_lists_matches_and_explains_the_rest(node: Gateway
     await prepare(node)
     await subscribe(node, "s4", queue="all")
     await ask(node, "DELETE", "/v1/queues/orders")
+    reported = await publish(node, {"body": "", "routing_key": "orders"}, query="?dry_run=true")
+    assert reported["refusal"]["type"] == (await publish(node, {"body": "", "routing_key": "orders"}))["type"]
+    assert reported["messages"][0]["subscriptions"][1]["why"] == "there is no queue orders"
+    await ask(node, "PUT", "/v1/queues/orders", {})
     reported = await publish(node, {"body": "", "routing_key": "orders"}, {"body": ""}, query="?dry_run=true")
     assert reported.status == 200
     first, second = reported["messages"]
-    assert first["queues"] == second["queues"] == ["all"]
+    assert (first["queues"], second["queues"]) == (["orders", "all"], ["all"])
     assert {each["subscription"]: each.get("why") for each in first["subscriptions"]} == {
         "s1": 'the filter does not match: /colour: wanted ["red"], found nothing',
-        "s2": "there is no queue orders",
+        "s2": None,
         "s3": None,
         "s4": "queue all gets it by another subscription",
     }

@@ -341,7 +341,7 @@ async def test_topic_routing_test_publishes_nothing() -> None:
         red = {"queue": "jobs", "pattern": "boats.*", "filter": {"colour": ["red"]}}
         await ask(visitor.node, "PUT", "/v1/topics/news/subscriptions/red", red)
         assert "news 1 0" in (await visitor.get("/topics")).text
-        for colour, value in (("red", "matches red jobs boats.*"), ("blue", "no: ")):
+        for colour, value in (("red", "receives it red jobs boats.*"), ("blue", "no: ")):
             query = urlencode({"routing_key": "boats.new", "attributes": f'{{"colour": "{colour}"}}', "try": "yes"})
             page = await visitor.get(f"/topics/news?{query}")
             assert value in page.text

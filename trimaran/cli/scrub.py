@@ -9,7 +9,7 @@ from typing import Annotated, Final
 from cyclopts import Parameter
 
 from trimaran.api.health.replicas import replicas_by_shard
-from trimaran.api.health.scrubs import scrub_result
+from trimaran.api.health.scrubs import scrub_problems
 from trimaran.api.responses import NodeStatus, ScrubStartedOut, Status
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import CommandError, Exit, print_table
@@ -54,7 +54,7 @@ def run_scrub(client: Client, timeout_s: int) -> Result:
     requested_ms = {0: started["asked_ms"]} | {each["shard"]: each["asked_ms"] for each in started.get("shards", ())}
     response = _wait(client, requested_ms, before, timeout_s)
     replicas = _replicas(response)
-    found = {cause for node in {node for _, node in replicas} for cause in scrub_result(response, node).problems}
+    found = {cause for node in {node for _, node in replicas} for cause in scrub_problems(response, node)}
     found |= {f"shard {each['shard']} was not verified: {each['cause']}" for each in started.get("failures", ())}
     warnings = [f"trimaran: {cause}" for cause in sorted(found)]
     return Result(response, lambda: _print_results(replicas), warnings, Exit.FAILED if found else Exit.DONE)
