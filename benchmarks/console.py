@@ -26,7 +26,7 @@ from benchmarks.local import started
 from trimaran.api.console.display.formatting import milliseconds
 from trimaran.api.console.pages import FILES
 from trimaran.api.console.queues import PAGE
-from trimaran.api.console.visit import DIRECTORY
+from trimaran.api.console.templates import DIRECTORY
 from trimaran.api.native.overview.flow_history import ALL_QUEUES, RECENT_S, STEP_S, TIERS, FlowHistory, series_of
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import print_table

@@ -296,3 +296,23 @@ document.addEventListener("click", (event) => {
 for (const field of document.querySelectorAll("select[data-auto]")) {
   field.addEventListener("change", () => field.form.requestSubmit());
 }
+
+/** Date a form's token at its first submission, so that a form may stay open for long. A repetition keeps that date. */
+const pageTime = Number.parseInt(document.querySelector("[name=once]")?.value);
+const loadedAt = Date.now();
+const submitted = new Set();
+document.addEventListener("submit", ({ target }) => {
+  const { once, form } = target.elements;
+  if (!once?.value.includes(".")) return;
+  const [, random] = once.value.split(".");
+  if (!submitted.has(random)) once.value = `${pageTime + Math.floor((Date.now() - loadedAt) / 1000)}.${random}`;
+  submitted.add(random);
+  if (form && target.querySelector("textarea, input:not([type=hidden])")) history.replaceState({ form: form.value, once: once.value }, "");
+});
+
+/** After Back, the browser loads the page again and restores the typed values. Restore their token too. */
+if (history.state?.once && performance.getEntriesByType("navigation")[0]?.type === "back_forward") {
+  const once = document.querySelector(`[name=form][value="${CSS.escape(history.state.form)}"]`)?.form.elements.once;
+  if (once) once.value = history.state.once;
+  submitted.add(history.state.once.split(".")[1]);
+}

@@ -7,7 +7,8 @@ from urllib.parse import quote
 
 from aiohttp import web
 
-from trimaran.api.access.rights import AccessKey
+from trimaran.api.access.checks import is_on_this_machine
+from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.api.console.access import set_session_cookie
 from trimaran.api.console.key_fields import (
     description_of,
@@ -16,10 +17,13 @@ from trimaran.api.console.key_fields import (
     rewording_pattern_errors,
     split_patterns,
 )
+from trimaran.api.console.submissions import Submission
 from trimaran.api.console.visit import Page, Visit
+from trimaran.api.http.idempotency import KeyScope
 from trimaran.api.http.problem import invalid
 from trimaran.api.input.grants import read_trust, trust_text
 from trimaran.api.input.key_descriptions import ROLES
+from trimaran.api.native.stored_responses import find_fingerprint
 from trimaran.api.responses import CreatedKeyOut, GrantOut, KeyOut, KeysOut, RevokedKeyOut
 from trimaran.storage.records import KeyGrant
 from trimaran.storage.roles import ADMIN, ALL_QUEUES, matches, split_kind
@@ -88,4 +92,16 @@ async def post(visit: Visit) -> web.Response:
     return response
 
 
-PAGES = (Page("/console/access", show, post),)
+async def _has_created_first_key(visit: Visit) -> bool:
+    """Whether this very form has created the first key. Its repetition may lack the cookie, or have it already.
+
+    Only the creator's browser knows the form's token, and the repeated API request only returns the same key.
+    """
+    request = visit.request
+    if visit.form.get("do") != "create" or not visit.form.get("once") or not is_on_this_machine(request):
+        return False
+    key = Submission(request, Grant(None), visit.form).idempotency_key
+    return await find_fingerprint(request, KeyScope.of_post("/v1/keys").name(key, "")) is not None
+
+
+PAGES = (Page("/console/access", show, post, is_open_to=_has_created_first_key),)

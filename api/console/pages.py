@@ -28,7 +28,10 @@ from trimaran.api.console import (
     topics,
     workflows,
 )
-from trimaran.api.console.visit import DIRECTORY, HEADERS, RIGHTS, Page
+from trimaran.api.console.api_calls import RIGHTS
+from trimaran.api.console.handling import add_page
+from trimaran.api.console.templates import DIRECTORY
+from trimaran.api.console.visit import HEADERS, Page
 from trimaran.api.openapi.route import Handler, Route
 from trimaran.storage.rights import Right
 
@@ -68,7 +71,7 @@ def add_console(app: web.Application, routes: tuple[Route, ...]) -> None:
     """Add the console to `app`. `routes` are the API routes that its pages may call."""
     app[RIGHTS] = {(route.method, route.path): route.right for route in routes}
     for page in PAGES:
-        page.add_to(app)
+        add_page(app, page)
     for name, kind in FILES.items():
         app.router.add_get(f"/console/{name}", _file((DIRECTORY / name).read_bytes(), kind))
 

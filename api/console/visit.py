@@ -1,50 +1,33 @@
-"""Handle a request for a console page: authenticate the visitor, call the API, and render the response."""
+"""What a page's code works with: the visitor's request, the API as that visitor, and the response."""
 
 from __future__ import annotations
 
 import asyncio
 import re
-import secrets
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
-from urllib.parse import quote, urlencode
+from typing import Any, NamedTuple, TypeVar, overload
+from urllib.parse import urlencode
 
-import msgspec
 from aiohttp import web
-from aiohttp.streams import EMPTY_PAYLOAD
-from multidict import CIMultiDict, CIMultiDictProxy
-from yarl import URL
 
-from trimaran.api.access.authentication import GRANT, authorize_and_handle
-from trimaran.api.access.cross_site import reject_cross_site
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import AccessKey
-from trimaran.api.console.access import SignInNeededError, authenticate
-from trimaran.api.console.display import formatting, setting_fields
-from trimaran.api.console.display.form_errors import explain
+from trimaran.api.console.api_calls import call_api
+from trimaran.api.console.api_calls import path_of as path_of
 from trimaran.api.console.form_state import FormNotFoundError, PageForms, Refusal
-from trimaran.api.console.forms import UNENCODABLE, read_form
 from trimaran.api.console.refused_forms import show_refusal
+from trimaran.api.console.submissions import REPEATED, new_token
+from trimaran.api.console.templates import generate
 from trimaran.api.gateway.context import CLIENT
-from trimaran.api.http.problem import SERVER, Problem, invalid
+from trimaran.api.http.problem import SERVER
 from trimaran.api.http.public_url import relative_root
-from trimaran.api.http.request import MSGPACK
-from trimaran.api.input.balances import describe_balance
-from trimaran.api.native.overview.batches import in_batches
-from trimaran.api.native.overview.flow import SPANS
 from trimaran.api.responses import BrowseOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.roles import QUEUES
-from trimaran.storage.subscription_queues import is_subscription_queue
 
-if TYPE_CHECKING:
-    from jinja2 import Environment
-
-DIRECTORY = Path(__file__).parent
 HEADERS = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; "
     "connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
@@ -61,12 +44,9 @@ outage.
 """
 OUTAGE_CODES = ("no-majority", "no-leader", "release-too-old")
 """The problem codes that mean that the cluster cannot accept changes."""
-RIGHTS = web.AppKey("rights", dict)
-"""The right that each API route requires."""
 _CLUSTER_RIGHTS = (Right.OBSERVE, Right.INSPECT, Right.ADMINISTER)
 _LINK = re.compile(r'((?:href|src|action)=")(?=/)')
 """The start of a link to a path of this node. It cannot match users' text, in which quotes are escaped."""
-_compiled: set[str] = set()
 _R = TypeVar("_R")
 
 
@@ -78,12 +58,8 @@ class Page(NamedTuple):
     post: Callable[[Visit], Awaitable[web.Response]] | None = None
     is_public: bool = False
     """Whether the page is available without signing in."""
-
-    def add_to(self, app: web.Application) -> None:
-        """Register the page's routes."""
-        app.router.add_get(self.path, _handler(self, self.show))
-        if self.post is not None:
-            app.router.add_route("POST", self.path, _handler(self, self.post))
+    is_open_to: Callable[[Visit], Awaitable[bool]] | None = None
+    """Tells whether a submitted form is handled as if the cluster had no access keys."""
 
 
 class Visit:
@@ -96,6 +72,8 @@ class Visit:
         self.request = request
         self.form: dict[str, str] = {}
         """The submitted form fields."""
+        self.idempotency_key = ""
+        """Identifies the submitted form in API requests."""
         self.refusal: Refusal | None = None
         """The error and the user's input, if a form is being shown again because its submission was refused. `render`
         inserts both into the page.
@@ -152,14 +130,14 @@ class Visit:
         if not self.is_stale and client.status().shards[0].leader is not None and self.request[GRANT].error is None:
             with suppress(ClusterError, TimeoutError):
                 async with asyncio.timeout(LEADER_TIMEOUT_S):
-                    response: _R = await self._call("GET", path, params)
+                    response: _R = await call_api(self.request, "GET", path, params)
                     return response
         self.is_stale = True
         return None
 
     async def read_local(self, path: str, *, returns: type[_R], **params: object) -> _R:
         """Read from the API using this node's own replica."""
-        response: _R = await self._call("GET", path, {**params, "consistency": "local"})
+        response: _R = await call_api(self.request, "GET", path, {**params, "consistency": "local"})
         return response
 
     @overload
@@ -182,52 +160,22 @@ class Visit:
         part: str = "",
         only_new: bool = False,
     ) -> object:
-        """Send a request to the API under the form's idempotency key, so that a resubmitted form takes effect once.
+        """Send a request to the API under the form's idempotency key, so that a retry of the form takes effect once.
 
         `part` distinguishes several requests for one form. With `only_new`, it does not replace a resource.
         """
         headers = {"If-None-Match": "*"} if only_new else {}
-        if once := self.form.get("once"):
-            headers["Idempotency-Key"] = f"{once}-{part}" if part else once
-        return await self._call(method, path, {}, document, headers)
-
-    async def _call(
-        self,
-        method: str,
-        path: str,
-        params: dict[str, Any],
-        document: object = None,
-        extra_headers: Mapping[str, str] = {},
-    ) -> Any:
-        try:
-            body = b"" if document is None else msgspec.msgpack.encode(document)
-        except (OverflowError, RecursionError, UnicodeEncodeError):
-            raise invalid("$", UNENCODABLE, "Correct it.") from None
-        headers = CIMultiDict({"Accept": MSGPACK, "Content-Type": MSGPACK, **extra_headers})
-        headers["Host"] = self.request.headers.get("Host", "")
-        target = f"{path}?{urlencode(params)}" if params else path
-        request = _api_request(self.request, method, target, headers, body)
-        app = self.request.app
-        match = await app.router.resolve(request)
-        match.add_app(app)
-        request._match_info = match
-        request[GRANT] = self.request[GRANT]
-        resource = match.route.resource
-        if resource is None:  # the router rejects names that contain braces
-            raise invalid("name", "this is not a valid name", "Use A-Z a-z 0-9 _ and -.")
-        response = await authorize_and_handle(request, app[RIGHTS][method, resource.canonical], match.handler)
-        assert isinstance(response, web.Response)
-        return msgspec.msgpack.decode(response.body) if response.body else None  # type: ignore[arg-type]
+        if key := self.idempotency_key:
+            headers["Idempotency-Key"] = f"{key}-{part}" if part else key
+        return await call_api(self.request, method, path, {}, document, headers)
 
     async def render(self, template: str, status: int = 200, **context: object) -> web.Response:
         """Render a template as the response."""
-        if template not in _compiled:
-            await asyncio.to_thread(_compile, template)
         client = self.request.app[CLIENT]
         cluster = client.status()
         # Detect an outage by the problems, not by the leader: an isolated node may briefly still act as leader.
         codes = {found.code for found in client.problems()}
-        idempotency_key = secrets.token_urlsafe(12)
+        idempotency_key = new_token(self.request)
         page_forms = PageForms(idempotency_key)
         context |= {
             "here": self.request.path,
@@ -241,16 +189,16 @@ class Visit:
             "may": self.may,
             "may_somewhere": self.may_somewhere,
             "shard_of": self.shard_of,
-            "done": None if self.request.method == "POST" else CONFIRMATIONS.get(self.request.query.get("done", "")),
+            "done": None if self.request.method == "POST" else confirmation(self.request.query.get("done", "")),
             "is_stale": self.is_stale,
             "idempotency_key": idempotency_key,
             "page_forms": page_forms,
         }
-        text = await _generate(template, context)
+        text = await generate(template, context)
         if self.refusal is not None:
             try:
                 page_forms.refuse(self.refusal, self.request.method)
-                text = await _generate(template, context)
+                text = await generate(template, context)
             except FormNotFoundError:
                 text = show_refusal(text, self.refusal)
             status = self.refusal.problem.status
@@ -299,120 +247,7 @@ CONFIRMATIONS = {
 """Confirmation messages. The URL holds only the key, so a crafted link cannot make a page show arbitrary text."""
 
 
-def path_of(queue: str, *rest: object) -> str:
-    """Return the API path of a queue, or of a resource within it."""
-    return "/".join(("/v1/queues", *(quote(str(each), safe="") for each in (queue, *rest))))
-
-
-def _api_request(request: web.Request, method: str, target: str, headers: CIMultiDict[str], body: bytes) -> web.Request:
-    """Build an in-process API request on behalf of a page request, with its body already read."""
-    message = request._message._replace(
-        method=method,
-        path=target,
-        url=URL(target, encoded=True),
-        headers=CIMultiDictProxy(headers),
-        raw_headers=tuple((name.encode(), value.encode(errors="surrogateescape")) for name, value in headers.items()),
-    )
-    factory: Any = request.protocol._request_factory
-    api_request: web.Request = factory(message, EMPTY_PAYLOAD, request.protocol, request._payload_writer, request.task)
-    api_request._read_bytes = body
-    return api_request
-
-
-def _handler(
-    page: Page, answer: Callable[[Visit], Awaitable[web.Response]]
-) -> Callable[[web.Request], Awaitable[web.Response]]:
-    async def handle(request: web.Request) -> web.Response:
-        visit = Visit(request)
-        try:
-            if request.method == "POST":
-                reject_cross_site(request)
-            if not page.is_public:
-                request[GRANT] = await authenticate(request)
-            if request.method == "POST":
-                visit.form = await read_form(request, is_authenticated=not page.is_public)
-            return await answer(visit)
-        except SignInNeededError as error:
-            to = request.path if request.method == "POST" else request.path_qs
-            return visit.redirect(
-                f"/console/sign-in?{urlencode({'to': to, 'why': 'ended'} if error.why else {'to': to})}"
-            )
-        except Problem as problem:
-            return await _show_error(page, visit, problem)
-        except ClusterError as error:
-            return await _show_error(page, visit, _unavailable(request, error))
-
-    return handle
-
-
-def _unavailable(request: web.Request, error: ClusterError) -> Problem:
-    remedy = (
-        "The change may have taken effect. Check before you retry."
-        if error.outcome == "unknown"
-        else "Nothing was changed. Try again."
-    )
-    first, *data_shards = request.app[CLIENT].status().shards
-    is_partial = first.leader is not None and any(shard.leader for shard in data_shards)
-    title = "Part of the cluster is unavailable" if is_partial else "The cluster is unavailable"
-    return Problem(503, "cluster-trouble", title, f"{error.detail}.", remedy=remedy)
-
-
-async def _show_error(page: Page, visit: Visit, problem: Problem) -> web.Response:
-    """Show a refused form again, with the error and the typed values. Without such a form, show an error page."""
-    request = visit.request
-    typed = visit.form
-    # A refused GET request comes from a filter form or a search form, whose values are in the query string.
-    if request.method != "POST" and problem.status in (400, 413):
-        typed = dict(request.query)
-        request = request.clone(rel_url=request.rel_url.with_query(None))
-    if typed and not page.is_public:
-        again = Visit(request)
-        again.form = visit.form
-        again.refusal = Refusal(problem, typed)
-        with suppress(FormNotFoundError, Problem, ClusterError):
-            return await page.show(again)
-    detail, remedy = explain(problem)
-    context = {"title": problem.document["title"], "detail": detail, "remedy": remedy}
-    return await visit.render("error.html", problem.status, problem=context)
-
-
-async def _generate(template: str, context: Mapping[str, object]) -> str:
-    pieces = _templates().get_template(template).generate(context)
-    return "".join(["".join(batch) async for batch in in_batches(pieces)])
-
-
-def _compile(template: str) -> None:
-    """Compile a template and the shared ones. This runs in a thread, because it would block the event loop for 50
-    ms.
-    """
-    for name in ("frame.html", "forms.html", "parts.html", "absent.html", "charts.html", "queue_frame.html", template):
-        _templates().get_template(name)
-    _compiled.add(template)
-
-
-def _read_template(name: str) -> str:
-    """Read a template, and reduce each line's indentation to one space, except inside `pre` elements.
-
-    This makes pages smaller, because a table repeats the indentation in every row.
-    """
-    source = (DIRECTORY / name).read_text(encoding="utf-8")
-    return re.sub(r"(?ms)(<pre\b.*?</pre>)|^ +", lambda found: found[1] or " ", source)
-
-
-@cache
-def _templates() -> Environment:
-    from jinja2 import Environment, FunctionLoader, StrictUndefined  # slow to import, and only the console needs it
-
-    found = Environment(
-        loader=FunctionLoader(_read_template),
-        autoescape=True,
-        auto_reload=False,
-        undefined=StrictUndefined,
-        trim_blocks=True,
-        lstrip_blocks=True,
-        finalize=formatting.visible,
-    )
-    found.filters |= formatting.FILTERS | {"in_words": setting_fields.in_words, "with_unit": setting_fields.with_unit}
-    found.globals |= {"console": formatting.version(DIRECTORY), "path_of": path_of, "spans": SPANS, "Right": Right}
-    found.globals |= {"is_subscription_queue": is_subscription_queue, "describe_balance": describe_balance}
-    return found
+def confirmation(done: str) -> str:
+    """Return the message for the query parameter `done`; empty if it has none."""
+    text = CONFIRMATIONS.get(done.removesuffix(REPEATED), "")
+    return f"This form was submitted before, and was not repeated. {text}" if text and done.endswith(REPEATED) else text

@@ -50,34 +50,44 @@ def with_stored_response(route: DocumentedRoute) -> DocumentedRoute:
         if key is None or grant.error is not None or router_of(request).level_for("") < STORED_RESPONSES_LEVEL:
             return await route.handler(request)
         keyed = keyed_for(grant, replace(key, piece=_PIECE), StoreResponse(None))
-        if (stored := await _find(request, keyed)) is not None:
+        if (stored := await find_response(request, keyed)) is not None:
             note_no_change(request)
             return _repeated(request, stored)
         response = await route.handler(request)
         assert isinstance(response, web.Response)
         # The request has taken effect. If its response cannot be stored, a retry relies on the key of its operation.
         with suppress(ClusterError):
-            store = keyed.with_inner(StoreResponse(_stored(response)))
-            await router_of(request).submit_to(0, store, timeout_ms=request.config_dict[SETTINGS].request_timeout_ms)
+            await store_response(request, keyed, _stored(response))
         return response
 
     return replace(route, handler=handle)
 
 
-async def _find(request: web.Request, keyed: Keyed) -> StoredResponse | None:
+async def find_response(request: web.Request, keyed: Keyed) -> StoredResponse | None:
     """Return the response to an earlier attempt, if it is stored. Raises `Problem` and `ClusterError`."""
-    router = router_of(request)
+    fingerprint = await find_fingerprint(request, keyed.key)
+    if fingerprint is None:
+        return None
+    if fingerprint != keyed.fingerprint:
+        raise refused(Refused(IDEMPOTENCY_MISMATCH))
+    return await store_response(request, keyed, None)
+
+
+async def find_fingerprint(request: web.Request, name: bytes) -> bytes | None:
+    """Return the fingerprint of shard 0's idempotency record with this name, or None. Raises `ClusterError`."""
     timeout_ms = request.config_dict[SETTINGS].request_timeout_ms
     try:
-        found = (await router.submit_to(0, FindIdempotencyKey(keyed.key), timeout_ms=timeout_ms)).outcome
+        found = (await router_of(request).submit_to(0, FindIdempotencyKey(name), timeout_ms=timeout_ms)).outcome
     except ClusterError as error:
         raise ClusterError("not_done", error.detail) from None
-    if not isinstance(found, IdempotencyKeyFound) or found.fingerprint is None:
-        return None
-    if found.fingerprint != keyed.fingerprint:
-        raise refused(Refused(IDEMPOTENCY_MISMATCH))
-    outcome = (await router.submit_to(0, keyed, timeout_ms=timeout_ms)).outcome
-    return outcome if isinstance(outcome, StoredResponse) else None
+    return found.fingerprint if isinstance(found, IdempotencyKeyFound) else None
+
+
+async def store_response(request: web.Request, keyed: Keyed, response: StoredResponse | None) -> StoredResponse | None:
+    """Store a response unless the key has one, and return the key's response. Raises `ClusterError`."""
+    timeout_ms = request.config_dict[SETTINGS].request_timeout_ms
+    reply = await router_of(request).submit_to(0, keyed.with_inner(StoreResponse(response)), timeout_ms=timeout_ms)
+    return reply.outcome if isinstance(reply.outcome, StoredResponse) else None
 
 
 def _stored(response: web.Response) -> StoredResponse:

@@ -14,7 +14,7 @@ from tests.api.validated_requests import ask, send
 from tests.console.test_pages import HOSTILE, WIRE_BYTES_MAX
 from tests.console.visitor import Visitor, visited
 from trimaran.api.console.pages import FILES
-from trimaran.api.console.visit import DIRECTORY
+from trimaran.api.console.templates import DIRECTORY
 from trimaran.api.native.overview import flow
 from trimaran.api.native.overview.flow_history import ALL_QUEUES, series_of
 from trimaran.api.native.problems import report as problems

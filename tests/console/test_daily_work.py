@@ -101,7 +101,7 @@ async def test_selection_stops_at_a_cluster_error_and_says_which_results_are_unk
         form, submit = (await select(visitor, HERE, "retry", 1, 2, 3, 4)).form(do="retry-confirmed"), client.submit
 
         async def fails_for_the_second(operation: Any, *more: Any, **named: Any) -> Any:
-            if isinstance(operation, Keyed) and operation.operation.message_id == 2:
+            if isinstance(operation, Keyed) and getattr(operation.operation, "message_id", 0) == 2:
                 raise unknown()
             return await submit(operation, *more, **named)
 

@@ -17,7 +17,7 @@ from tests.console.visitor import Visitor, links, visited
 from trimaran.api.app import HttpServer
 from trimaran.api.console import visit
 from trimaran.api.console.pages import FILES, PAGES
-from trimaran.api.console.visit import DIRECTORY
+from trimaran.api.console.templates import DIRECTORY
 from trimaran.api.http.settings import HttpSettings
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.problems import Finding
