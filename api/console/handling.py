@@ -135,7 +135,9 @@ async def _show_error(page: Page, visit: Visit, problem: Problem) -> web.Respons
             return await page.show(again)
     detail, remedy = explain(problem)
     context = {"title": problem.document["title"], "detail": detail, "remedy": remedy}
-    return await visit.render("error.html", problem.status, problem=context, back=_way_back(visit.request, problem))
+    retry = visit.form if problem.status == 503 and not page.is_public else {}
+    back = _way_back(visit.request, problem)
+    return await visit.render("error.html", problem.status, problem=context, retry=retry, back=back)
 
 
 def _way_back(request: web.Request, problem: Problem) -> str:

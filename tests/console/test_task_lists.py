@@ -234,7 +234,7 @@ async def test_matching_change_that_is_interrupted_offers_to_continue(node):
     page = await Visitor(node).send(path, {"do": "delete-matching"})
     node.client.fails_with = ClusterError("unknown", "the leader is lost")
     page = await Visitor(node).send(path, page.form(do="delete-matching-confirmed"))
-    assert (page.status, "the leader is lost" in page.text) == (503, True)
+    assert (page.status, "leader is lost" in page.text) == (503, True)
     node.client.fails_with = None
     assert "Deleted 1 message." in (await Visitor(node).send(path, page.form(do="delete-matching-confirmed"))).text
 
