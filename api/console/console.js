@@ -298,14 +298,14 @@ for (const field of document.querySelectorAll("select[data-auto]")) {
 }
 
 /** Date a form's token at its first submission, so that a form may stay open for long. A repetition keeps that date. */
-const pageTime = Number.parseInt(document.querySelector("[name=once]")?.value);
-const loadedAt = Date.now();
+const tokenTime = Number.parseInt(document.querySelector("[name=once]")?.value);
+const tokenSeenAt = Date.now();
 const submitted = new Set();
 document.addEventListener("submit", ({ target }) => {
   const { once, form } = target.elements;
   if (!once?.value.includes(".")) return;
   const [, random] = once.value.split(".");
-  if (!submitted.has(random)) once.value = `${pageTime + Math.floor((Date.now() - loadedAt) / 1000)}.${random}`;
+  if (!submitted.has(random)) once.value = `${tokenTime + Math.floor((Date.now() - tokenSeenAt) / 1000)}.${random}`;
   submitted.add(random);
   if (form && target.querySelector("textarea, input:not([type=hidden])")) history.replaceState({ form: form.value, once: once.value }, "");
 });
