@@ -12,7 +12,7 @@ from tests.api.fake_client import FakeClient, gateway
 from tests.api.keys import basic, make_granted_key
 from tests.api.validated_requests import ask, receipts, send
 from tests.console.test_browse import JOBS, listed
-from tests.console.visitor import Visitor
+from tests.console.visitor import Visitor, failing_after_the_claim
 from tests.storage.counted import Counted
 from tests.storage.harness import at_level
 from trimaran.api.console import selection_by_filter
@@ -232,10 +232,9 @@ async def test_matching_change_that_is_interrupted_offers_to_continue(node):
     await send(node, "jobs", call("sync"))
     path = f"{PAGE}?task=sync"
     page = await Visitor(node).send(path, {"do": "delete-matching"})
-    node.client.fails_with = ClusterError("unknown", "the leader is lost")
-    page = await Visitor(node).send(path, page.form(do="delete-matching-confirmed"))
-    assert (page.status, "leader is lost" in page.text) == (503, True)
-    node.client.fails_with = None
+    with failing_after_the_claim(node, ClusterError("unknown", "the leader is lost")):
+        page = await Visitor(node).send(path, page.form(do="delete-matching-confirmed"))
+    assert (page.status, "the leader is lost" in page.text) == (503, True)
     assert "Deleted 1 message." in (await Visitor(node).send(path, page.form(do="delete-matching-confirmed"))).text
 
 

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from html.parser import HTMLParser
 from typing import Any
+from unittest.mock import patch
 from urllib.parse import urlencode
 
 from tests.api.fake_client import Gateway, gateway
 from tests.api.validated_requests import ask
+from trimaran.storage.operations.responses import StoreResponse
 
 FORM = "application/x-www-form-urlencoded"
 
@@ -81,6 +83,20 @@ async def visited() -> AsyncIterator[Visitor]:
     async with gateway() as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
         yield Visitor(node, Sec_Fetch_Site="same-origin")
+
+
+@contextmanager
+def failing_after_the_claim(node: Gateway, error: Exception) -> Iterator[None]:
+    """Make all operations fail, except those that record a submitted form."""
+    submit = node.client.submit
+
+    async def fails(operation: Any, *more: Any, **named: Any) -> Any:
+        if not isinstance(operation.inner, StoreResponse):
+            raise error
+        return await submit(operation, *more, **named)
+
+    with patch.object(node.client, "submit", fails):
+        yield
 
 
 def links(page: Page) -> set[str]:
