@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from trimaran.storage.base.readable import readable
 from trimaran.storage.queries.task_names import DJANGO_TASKS, Call, is_object, is_string, nested, original, string
 
 READ_CHARACTERS = 1000
@@ -112,15 +113,13 @@ def _split_elements(text: str) -> Iterator[str]:
 
 def _format_value(text: str) -> str:
     text = _LINE_BREAK.sub(" ", text)[: VALUE_CHARACTERS_MAX + 1]
-    if not text.isprintable():
-        text = "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
-    return _shortened(text, VALUE_CHARACTERS_MAX)
+    return _shortened(readable(text), VALUE_CHARACTERS_MAX)
 
 
 def _unescaped(escapes: re.Match[str]) -> str:
-    """Decode a run of JSON's Unicode escapes. Keep the escapes if their characters are unprintable or need them."""
+    """Decode a run of JSON's Unicode escapes. Keep the escapes if their characters are hidden or need them."""
     text: str = json.loads(f'"{escapes[0]}"')
-    return text if text.isprintable() and "\\" not in text and '"' not in text else escapes[0]
+    return text if "\\" not in readable(text) and '"' not in text else escapes[0]
 
 
 def _shortened(text: str, length_max: int) -> str:

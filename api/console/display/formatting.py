@@ -8,31 +8,30 @@ import re
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime
-from functools import lru_cache
 from pathlib import Path
 
 from markupsafe import Markup
 
 from trimaran.api.input.values import approximate_size
+from trimaran.storage.base.readable import RIGHT_TO_LEFT, readable
 from trimaran.storage.base.wording import counted
 
 _UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"))
-_NOT_PLAIN_ASCII = re.compile(r"[^\x20-\x7e\t\n]")
+_RIGHT_TO_LEFT_PHRASE = re.compile(f"([{RIGHT_TO_LEFT}](?:[ \\xa0\\u200b-\\u200f0-9,.:!?-]{{0,20}}[{RIGHT_TO_LEFT}])*)")
 _FRAME = re.compile(r'([ |]*)  File ".*", line \d')
 """A frame of a Python traceback, and the margin that it has in an exception group."""
 
 
 def visible(value: object) -> object:
-    """Escape invisible characters and bidirectional controls, so that they show up as escape sequences."""
+    """Show the characters that could hide or disguise text as escape sequences."""
     # The exact type check exempts `Markup`, a subclass of `str` that the console generates itself.
-    if type(value) is not str or value.isprintable():
-        return value
-    return _NOT_PLAIN_ASCII.sub(lambda match: _escape(match[0]), value)
+    return readable(value, "\t\n") if type(value) is str else value
 
 
-@lru_cache(maxsize=1024)
-def _escape(character: str) -> str:
-    return character if character.isprintable() else character.encode("unicode_escape").decode()
+def isolated(text: str) -> Markup:
+    """Isolate each phrase in a right-to-left script, so that it cannot reorder the rest of `text`."""
+    pieces = _RIGHT_TO_LEFT_PHRASE.split(readable(text, "\t\n"))
+    return Markup().join(Markup("<bdi>{}</bdi>").format(each) if at % 2 else each for at, each in enumerate(pieces))
 
 
 def span(milliseconds: float) -> str:
@@ -143,5 +142,5 @@ def version(directory: Path) -> str:
 
 
 _FILTERS = (span, age, ago, clock, number, counted, size, one_line, error_line, error_block, json_text, amount, around)
-FILTERS: dict[str, Callable[..., object]] = {each.__name__: each for each in _FILTERS}
+FILTERS: dict[str, Callable[..., object]] = {each.__name__: each for each in (*_FILTERS, isolated)}
 """The template filters, by name."""

@@ -15,6 +15,7 @@ from trimaran.api.input.secret_values import hide_secrets
 from trimaran.api.input.text import BYTE_ORDER_MARK
 from trimaran.cluster.runtime.journal import is_journal, with_priority
 from trimaran.common.durations import format_duration
+from trimaran.storage.base.readable import readable
 from trimaran.storage.limits import FILTER_NESTING_MAX
 
 UNFOLDED_NAME_MAX = 32
@@ -164,10 +165,8 @@ def _cell(value: object) -> str:
 
 
 def printable(text: str) -> str:
-    """Escape all control characters except tab, so that `text` can neither control a terminal nor start a line."""
-    return "".join(
-        mark if mark.isprintable() or mark == "\t" else mark.encode("unicode_escape").decode() for mark in text
-    )
+    """Escape hidden characters and all controls except tab, so that `text` cannot control a terminal or end a line."""
+    return readable(text, "\t")
 
 
 def json_option(name: str, text: str) -> Any:
