@@ -12,7 +12,7 @@ from trimaran.api.responses import AuditOut
 
 PAGE_SIZE = 100
 _TIMES = ("since", "until")
-_FILTERS = ("contains", "key", "action", "resource", "outcome", *_TIMES)
+_FILTERS = ("containing", "key", "action", "resource", "outcome", *_TIMES)
 
 
 async def show(visit: Visit) -> web.Response:
@@ -21,7 +21,9 @@ async def show(visit: Visit) -> web.Response:
     filters = {name: text for name in _FILTERS if (text := query.get(name, "").strip())}
     start = {"start": query["start"]} if query.get("start") else {}
     in_utc = {name: f"{filters[name]}Z" for name in _TIMES if name in filters}  # the form's times have no offset
-    found = await visit.get("/v1/audit", returns=AuditOut, limit=PAGE_SIZE, **(filters | in_utc), **start)
+    # An input named `contains` would shadow its form's DOM method.
+    wanted = {name.replace("containing", "contains"): text for name, text in (filters | in_utc).items()}
+    found = await visit.get("/v1/audit", returns=AuditOut, limit=PAGE_SIZE, **wanted, **start)
     return await visit.render(
         "audit_log.html",
         changes=found["changes"],

@@ -38,7 +38,7 @@ async def show(visit: Visit) -> web.Response:
     name = visit.path_params["queue"]
     params = visit.request.query
     summary = await _summary(visit)
-    if contains := params.get("contains", "").strip():
+    if contains := params.get("containing", "").strip():
         found = await visit.read_local(
             "/v1/search", returns=SearchOut, queue=name, text=contains, after=params.get("after") or 0
         )

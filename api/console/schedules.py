@@ -2,29 +2,86 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from operator import itemgetter
+from typing import Any
 from urllib.parse import quote
 
 from aiohttp import web
 
+from trimaran.api.console.display.formatting import milliseconds
+from trimaran.api.console.outcomes import find_outcome
+from trimaran.api.console.topics import find_in_list
 from trimaran.api.console.visit import Page, Visit
-from trimaran.api.responses import SchedulesOut
+from trimaran.cluster.leader.cron import next_runs
+from trimaran.cluster.leader.schedules import timing_of
+from trimaran.common.cron_syntax import ScheduleError
+from trimaran.storage.options import Plan
 
 SHOWN_MAX = 50
+RUNS_SHOWN = 3
+EARLIER_PAGES_MAX = 20
+"""The API lists only forwards, so the URL holds the starts of this many earlier pages, for the way back."""
+_Schedule = dict[str, Any]
 
 
 async def show(visit: Visit) -> web.Response:
-    """List one page of schedules by name."""
-    after = visit.request.query.get("after", "")
-    found = (await visit.get("/v1/schedules", returns=SchedulesOut, limit=SHOWN_MAX, after=after))["schedules"]
-    more = await visit.next_page("/v1/schedules", found, "schedule")
-    return await visit.render("schedules.html", schedules=found, more=more)
+    """List one page of the schedules whose name or destination contains the filter's text."""
+    params = visit.request.query
+    name = params.get("name", "").strip()
+    start = params.get("after", "")
+    earlier = params.get("earlier", "").split()
+    found, after = await find_schedules(visit, name, start, SHOWN_MAX)
+
+    def page(*starts: str) -> dict[str, str]:
+        *before, last = ("", *starts[-EARLIER_PAGES_MAX:])
+        query = {"name": name, "after": last, "earlier": " ".join(before).strip()}
+        return {key: value for key, value in query.items() if value}
+
+    return await visit.render(
+        "schedules.html",
+        schedules=[await _row(visit, each) for each in found],
+        name=name,
+        previous_page=page(*earlier) if start else None,
+        next_page=page(*earlier, start, after) if after else None,
+        is_full=len(found) == SHOWN_MAX,
+    )
+
+
+async def find_schedules(
+    visit: Visit, text: str, after: str, limit: int, *, by_destination: bool = True
+) -> tuple[list[_Schedule], str]:
+    """Return up to `limit` schedules whose name or destination contains `text`, and the next page's `after`."""
+    text_of = _names if by_destination else itemgetter("schedule")
+    return await find_in_list(visit, "/v1/schedules", "schedule", text_of, text, after, limit)
+
+
+def _names(schedule: _Schedule) -> str:
+    return f"{schedule['schedule']}\n{schedule.get('queue') or schedule['topic']}"
+
+
+async def _row(visit: Visit, schedule: _Schedule) -> _Schedule:
+    outcome = None
+    if "last" in schedule and "queue" in schedule:
+        outcome = await find_outcome(visit, schedule["queue"], schedule["last"]["message_id"])
+    return schedule | {"runs": _next_runs(schedule), "outcome": outcome}
+
+
+def _next_runs(schedule: _Schedule) -> list[int]:
+    """Return the next few runs. The API's list has only the first."""
+    runs = [milliseconds(each) for each in schedule["next"]]
+    timing = {name: schedule[name] for name in ("cron", "every_ms", "time_zone") if name in schedule}
+    if runs:
+        with suppress(ScheduleError):
+            runs += next_runs(timing_of(Plan("", b"", **timing)), runs[-1], RUNS_SHOWN - len(runs))
+    return runs
 
 
 async def post(visit: Visit) -> web.Response:
-    """Pause or resume a schedule."""
+    """Pause or resume a schedule, and return to the same page of the list."""
     paused = visit.form.get("do") == "pause"
     await visit.call("PATCH", f"/v1/schedules/{quote(visit.form.get('schedule') or '-', safe='')}", {"paused": paused})
-    return visit.redirect("/console/schedules", "paused" if paused else "resumed")
+    return visit.redirect(str(visit.request.rel_url.without_query_params("done")), "paused" if paused else "resumed")
 
 
 PAGES = (Page("/console/schedules", show, post),)

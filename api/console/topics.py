@@ -44,10 +44,10 @@ async def find_topics(visit: Visit, text: str, after: str, limit: int) -> tuple[
 
     That value is an empty string if there is no next page.
     """
-    return await _find(visit, "/v1/topics", "topic", lambda each: each["topic"], text, after, limit)
+    return await find_in_list(visit, "/v1/topics", "topic", lambda each: each["topic"], text, after, limit)
 
 
-async def _find(
+async def find_in_list(
     visit: Visit, path: str, field: str, text_of: Callable[[_Item], str], text: str, after: str, limit: int
 ) -> tuple[list[_Item], str]:
     """Search the API's list at `path` for up to `limit` items that contain `text`.
@@ -89,7 +89,7 @@ async def show(visit: Visit) -> web.Response:
     start = params.get("after", "")
     path = _topic_path(visit)
     found = await visit.get(path, returns=TopicOut)
-    subscriptions, after = await _find(
+    subscriptions, after = await find_in_list(
         visit, f"{path}/subscriptions", "subscription", _subscription_text, name, start, SHOWN_MAX
     )
     sample = _sample(params)

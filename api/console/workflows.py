@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 
 from aiohttp import web
 
@@ -10,7 +11,16 @@ from trimaran.api.console.display.workflow_outline import outline
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
-from trimaran.api.responses import ListedOut, QueueOut, WorkflowOut, WorkflowsOut, WorkflowStepsOut
+from trimaran.api.native.messages.tasks import read_summaries
+from trimaran.api.responses import (
+    ListedOut,
+    QueueOut,
+    WorkflowOut,
+    WorkflowsOut,
+    WorkflowStepOut,
+    WorkflowStepsOut,
+    WorkflowSummaryOut,
+)
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID
 from trimaran.storage.records.workflows import STATUSES, STEP_KEY_PREFIX
@@ -18,6 +28,9 @@ from trimaran.storage.rights import Right
 
 PAGE = 50
 """The number of workflows on a page."""
+TITLE_STEPS = 20
+TITLE_TASKS = 3
+"""A workflow without a name is listed by this many tasks, which are taken from about its last `TITLE_STEPS` steps."""
 _STEP_KEY = re.compile(rf"{STEP_KEY_PREFIX}([^/]+)/[0-9]+")
 
 
@@ -26,13 +39,42 @@ async def show_list(visit: Visit) -> web.Response:
     name = visit.path_params["queue"]
     params = visit.request.query
     filters = {each: params[each] for each in ("status", "start") if params.get(each)}
+    queue = await visit.get(path_of(name), returns=QueueOut)
+    found = await visit.get(path_of(name, "workflows"), returns=WorkflowsOut, limit=PAGE, **filters)
     return await visit.render(
         "queue_workflows.html",
-        queue=await visit.get(path_of(name), returns=QueueOut),
-        found=await visit.get(path_of(name, "workflows"), returns=WorkflowsOut, limit=PAGE, **filters),
+        queue=queue,
+        found=found,
+        titles={each["workflow"]: each["name"] or await _tasks_of(visit, each) for each in found["workflows"]},
         chosen=filters.get("status", "any"),
         statuses=("any", *STATUSES),
     )
+
+
+async def _tasks_of(visit: Visit, workflow: WorkflowSummaryOut) -> str:
+    """Return the names of a workflow's last tasks, as the title of one that has no name."""
+    path = path_of(workflow["queues"][0], "workflows", workflow["workflow"], "steps")
+    start = max(0, workflow["steps"]["total"] - TITLE_STEPS)
+    try:
+        page = await visit.get_from_leader(path, returns=WorkflowStepsOut, start=start)
+    except Problem:  # it has expired since it was listed
+        return ""
+    names = list(dict.fromkeys(step["name"] for step in page["steps"] if step["name"])) if page else []
+    return ", ".join(names if len(names) <= TITLE_TASKS else ["…", *names[-TITLE_TASKS:]])
+
+
+async def _retry_errors(visit: Visit, steps: list[WorkflowStepOut]) -> dict[int, str]:
+    """Return the last error of each enqueued step that has failed before, by node. It needs the right to read."""
+    nodes = defaultdict[str, dict[int, int]](dict)
+    for step in steps:
+        if step["state"] == "enqueued" and "message_id" in step and visit.may(Right.READ, step["queue"]):
+            nodes[step["queue"]][step["message_id"]] = step["node"]
+    return {
+        by_id[message_id]: summary.last_error
+        for queue, by_id in nodes.items()
+        for message_id, (summary, task) in (await read_summaries(visit.request, queue, list(by_id))).items()
+        if summary.last_error or task.is_retrying
+    }
 
 
 async def show(visit: Visit) -> web.Response:
@@ -52,6 +94,7 @@ async def show(visit: Visit) -> web.Response:
         workflow=workflow,
         step_page=page,
         rows=outline(page),
+        retry_errors=await _retry_errors(visit, page["steps"]),
         retryable=retryable,
         unlisted=max(0, steps["dead"] + steps["failed"] - len(failures)),
         redrive_queues=sorted({each["queue"] for each in retryable}) if steps["dead"] > len(dead) else [],

@@ -24,11 +24,17 @@ class Worker:
         self.key = first["key"]
         self.key_note = first.get("key_note", "")
         self.names = sorted({each["consumer"] for each in consumers} - {""})
+        self.label = next(iter(self.names), self.host or self.address)
+        """A text that `matches` accepts, and that few other workers have."""
         self.pids = sorted({each["pid"] for each in consumers} - {0})
         self.queues = sorted({each["queue"] for each in consumers})
         held = [(each["queue"], message) for each in consumers for message in each["messages"]]
         self.held: list[tuple[str, HeldMessageOut]] = sorted(held, key=lambda each: each[1]["since"])
         """The worker's leased messages, each with the name of its queue, oldest lease first."""
+
+    def matches(self, text: str) -> bool:
+        """Whether the worker's host, its address, or one of its names or process ids contains `text`."""
+        return text.lower() in "\n".join((self.host, self.address, *self.names, *map(str, self.pids))).lower()
 
 
 def group_by_worker(consumers: Sequence[LiveConsumerOut]) -> list[Worker]:

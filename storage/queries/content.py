@@ -11,11 +11,15 @@ from trimaran.storage.lookup import find_queue, read_for_display, segments_after
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.search import ContentFound, FoundMessage, SearchContent
 from trimaran.storage.properties import decode_properties
+from trimaran.storage.queries.task_arguments import format_arguments
+from trimaran.storage.queries.task_names import find_call
 from trimaran.storage.work.deliveries import fitting
 from trimaran.storage.work.segments import message_sizes
 
 SCAN_MESSAGES_MAX = 500
 """Maximum messages of one scan. With the next two limits, it blocks the replica for only a millisecond or two."""
+SCAN_CALLS_MAX = 50
+"""Maximum messages of a scan that also formats task calls, which costs more."""
 SCAN_SEGMENTS_MAX = 100
 """Maximum segments of one scan."""
 SCAN_BYTES_MAX = 256 * 1024
@@ -33,20 +37,22 @@ def answer(state: State, query: SearchContent) -> ContentFound | Refused:
         return Refused(QUEUE_NOT_FOUND)
     # Most bodies are JSON, in which "Zoë" may be written "Zo\u00eb".
     spellings = sorted({text.encode().lower() for text in (query.text, json.dumps(query.text)[1:-1])})
+    with_calls = "=" in query.text or "(" in query.text  # as in `sync(customer=7)`, which no body spells that way
+    messages_max = min(SCAN_MESSAGES_MAX, SCAN_CALLS_MAX) if with_calls else SCAN_MESSAGES_MAX
     found: list[FoundMessage] = []
     upto = query.after
     looked = 0
     bytes_left = SCAN_BYTES_MAX
     for number, (chunk_id, chunk, segment) in enumerate(segments_after(state, queue, query.after)):
-        if number == SCAN_SEGMENTS_MAX or looked == SCAN_MESSAGES_MAX or bytes_left <= 0:
+        if number == SCAN_SEGMENTS_MAX or looked == messages_max or bytes_left <= 0:
             return ContentFound(found, upto, False)
         first = max(segment.first, upto + 1 - chunk_id)
         end = segment.first + segment.count
-        sizes = message_sizes(chunk, first, min(end - first, SCAN_MESSAGES_MAX - looked))
+        sizes = message_sizes(chunk, first, min(end - first, messages_max - looked))
         count, taken_bytes = fitting(sizes, bytes_left, at_least=1)
         key = "" if chunk.extras is None else chunk.extras.key
         for message_id, message in enumerate(read_for_display(state, chunk, first, first + count), chunk_id + first):
-            if excerpt := _excerpt(_content(message, key), spellings):
+            if excerpt := _excerpt(_content(message, key, with_call=with_calls), spellings):
                 found.append(FoundMessage(queue.name, message_id, state_of(segment), chunk.sent_ms, "content", excerpt))
         upto = chunk_id + first + count - 1
         looked = looked + count
@@ -56,9 +62,11 @@ def answer(state: State, query: SearchContent) -> ContentFound | Refused:
     return ContentFound(found, upto, True)
 
 
-def _content(message: StoredMessage, key: str) -> bytes:
-    """Return the searchable content: the body, the key and each attribute on separate lines."""
+def _content(message: StoredMessage, key: str, *, with_call: bool) -> bytes:
+    """Return the searchable content: the body, its task call, the key and each attribute on separate lines."""
     lines = [bytes(message.body)]
+    if with_call and (call := find_call(message.body)):
+        lines.append(f"{call.name}({format_arguments(call)})".encode())
     if key:
         lines.append(key.encode())
     for name, value in decode_properties(message.properties).attributes.items():

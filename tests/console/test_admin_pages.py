@@ -93,7 +93,7 @@ async def test_queue_page_shows_its_problem_beyond_the_list_limit(monkeypatch: p
 async def test_content_search_highlights_and_escapes_matches() -> None:
     async with visited() as visitor:
         await send(visitor.node, "jobs", "hay", HOSTILE)
-        page = await visitor.get("/queues/jobs?contains=<IMG")
+        page = await visitor.get("/queues/jobs?containing=<IMG")
         assert "<mark>&lt;img</mark>" in page.source
         assert ("hay" in page.text, "img" in page.tags, page.tags.count("script")) == (False, False, 1)
 

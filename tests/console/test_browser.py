@@ -19,7 +19,7 @@ PAGES = (
     "/queues",
     "/queues/jobs",
     "/queues/dead",
-    "/queues/jobs?contains=alert",
+    "/queues/jobs?containing=alert",
     "/queues/jobs/flow",
     "/queues/jobs/consumers",
     "/queues/jobs/settings",

@@ -122,7 +122,7 @@ async def test_dead_letters_count_as_dead_on_every_page(recorded: Recorded) -> N
     queues = (await visitor.get("/queues?only=dead")).text
     assert ("dead 0 0 0 3 –" in queues, "jobs" in queues, "stalled" in queues) == (True, False, False)
     assert "dead in dead 3" in (await visitor.get(HERE)).text
-    for path in ("/queues/dead", "/queues/dead/flow", "/queues/dead/messages/1", "/queues/dead?contains=body"):
+    for path in ("/queues/dead", "/queues/dead/flow", "/queues/dead/messages/1", "/queues/dead?containing=body"):
         assert not re.search(r"\b(ready|stalled)\b", (await visitor.get(path)).text, re.IGNORECASE), path
 
 

@@ -93,7 +93,7 @@ async def test_pages_show_local_state_without_a_leader() -> None:
         await send(visitor.node, "jobs", "the body")
         visitor.node.client.has_leader, visitor.node.client.fails_with = False, unknown()
         of_queue = [
-            f"/queues/jobs{each}" for each in ("", "/messages/1", "/flow", "/consumers", "/settings", "?contains=b")
+            f"/queues/jobs{each}" for each in ("", "/messages/1", "/flow", "/consumers", "/settings", "?containing=b")
         ]
         for path in (
             "",

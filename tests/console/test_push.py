@@ -142,7 +142,7 @@ async def test_push_queue_of_an_sns_subscription_offers_only_what_works(visitor)
     assert "Queue purged" in (await press(visitor, "purge", f"{SNS}/settings", name=SNS_QUEUE)).text
 
 
-@pytest.mark.parametrize("query", ["contains=news", f"state=dead&source={SNS_QUEUE}"], ids=["search", "source"])
+@pytest.mark.parametrize("query", ["containing=news", f"state=dead&source={SNS_QUEUE}"], ids=["search", "source"])
 async def test_push_queue_of_an_sns_subscription_is_searched(visitor, query):
     await subscribe(visitor.node, visitor.endpoint)
     assert f"{SNS}/messages/1" in links(await visitor.get(f"{SNS}?{query}"))

@@ -78,7 +78,7 @@ async def test_form_errors_name_the_label_and_keep_the_input(visitor: Visitor) -
 
 
 async def test_search_errors_name_the_label_and_keep_the_input(visitor: Visitor) -> None:
-    for path, field, label in (("/search", "text", "Search"), ("/queues/jobs", "contains", "Text in a body")):
+    for path, field, label in (("/search", "text", "Search"), ("/queues/jobs", "containing", "Text in a body")):
         page = await visitor.get(f"{path}?{urlencode({field: 'x' * 3000})}")
         assert (page.status, page.invalid, value_of(page, field)) == (400, [field], "x" * 3000)
         assert error_of(page).startswith(label)

@@ -83,7 +83,7 @@ async def test_task_filter_selects_each_state_and_dead_letters_by_default(node):
 
 
 @pytest.mark.parametrize(
-    "path", [PAGE, f"{PAGE}?key=k", f"{PAGE}?contains=sync", f"{PAGE}/messages/1", f"{PAGE}/consumers", "/consumers"]
+    "path", [PAGE, f"{PAGE}?key=k", f"{PAGE}?containing=sync", f"{PAGE}/messages/1", f"{PAGE}/consumers", "/consumers"]
 )
 async def test_task_heads_the_message_on_each_page_as_text(node, path):
     await ask(node, "POST", f"{JOBS}/messages", {"body": call("<i>sync", to="<blink>\x1b[2J"), "key": "k"})
@@ -134,7 +134,7 @@ async def test_task_arguments_and_errors_need_the_right_to_read(locked):
     await ask(locked, "POST", f"{JOBS}/messages", {"messages": [{"body": call("sync", pin="s3cr3t")}] * 2}, **admin)
     first, _ = (await ask(locked, "POST", f"{JOBS}/receive", {"max": 2}, **admin))["messages"]
     await ask(locked, "POST", f"{JOBS}/nack", {"receipts": [first["receipt"]], "delay_ms": HOUR_MS}, **admin)
-    paths = [f"/console{path}" for path in (PAGE, "/consumers", f"{PAGE}/messages/1", f"{PAGE}?contains=sync")]
+    paths = [f"/console{path}" for path in (PAGE, "/consumers", f"{PAGE}/messages/1", f"{PAGE}?containing=sync")]
     paths += ["/v1/live-consumers", "/v1/search?text=1", f"{JOBS}/holders", f"{JOBS}/browse", f"{JOBS}/messages"]
     for letter in "MPV":
         key = {"Authorization": basic(letter * 20, "secret")}

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
+from zoneinfo import ZoneInfo
 
 from markupsafe import Markup
 
@@ -77,6 +78,20 @@ def clock(when: str | int) -> str:
     return at.strftime("%H:%M:%S" if at.date() == datetime.now(UTC).date() else "%Y-%m-%d %H:%M:%S")
 
 
+def in_zone(when: str | int, zone: str) -> str:
+    """Format a time in a time zone, with its weekday and the zone's abbreviation: Mon 2027-01-11 07:30 JST."""
+    at = datetime.fromtimestamp(milliseconds(when) / 1000, ZoneInfo(zone))
+    return at.strftime("%a %Y-%m-%d %H:%M:%S %Z" if at.second else "%a %Y-%m-%d %H:%M %Z")
+
+
+def detail_name(name: str) -> str:
+    """Return the name of an audit record's detail in words: `added.1` is `added`, and `lease_ms` is `lease`."""
+    first, _, rest = name.partition(".")
+    if first in ("labels", "tags") and rest:  # a user chose the rest
+        return f"{first[:-1]} {rest}"
+    return re.sub(r"\.[0-9]+$|_ms$", "", name).replace(".", " ").replace("_", " ")
+
+
 def number(value: int) -> str:
     """Format a number with thousands separators."""
     return f"{value:,}"
@@ -141,6 +156,11 @@ def version(directory: Path) -> str:
     return digest.hexdigest()[:12]
 
 
-_FILTERS = (span, age, ago, clock, number, counted, size, one_line, error_line, error_block, json_text, amount, around)
-FILTERS: dict[str, Callable[..., object]] = {each.__name__: each for each in (*_FILTERS, isolated)}
+FILTERS: dict[str, Callable[..., object]] = {
+    each.__name__: each
+    for each in (
+        *(span, age, ago, clock, in_zone, number, amount, counted, size),
+        *(one_line, error_line, error_block, json_text, around, isolated, detail_name),
+    )
+}
 """The template filters, by name."""

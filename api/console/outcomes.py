@@ -1,0 +1,52 @@
+"""Finds out what became of a message that a page mentions, and whether the message still has a page of its own."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import NamedTuple
+
+from trimaran.api.console.visit import Visit, path_of
+from trimaran.api.http.problem import Problem
+from trimaran.api.responses import CompletionOut, HistoryOut
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.rights import Right
+
+_WORDS = {
+    "forgotten": "no longer in the queue",
+    "cancelled": "deleted",
+    "dropped": "dropped from the full queue",
+}
+"""The states whose names in the API do not explain themselves."""
+
+
+class Outcome(NamedTuple):
+    """A message's current or final state, in words. The state is empty if it cannot be read."""
+
+    queue: str
+    message_id: int
+    state: str
+    has_page: bool
+
+
+async def find_outcome(visit: Visit, queue: str, message_id: int) -> Outcome:
+    """Return what became of a message. One that has left its queue has a page only while its history is kept."""
+    if not visit.may(Right.LOOK, queue):
+        return Outcome(queue, message_id, "in a queue that your key does not cover", has_page=False)
+    state = ""
+    has_page = False
+    with suppress(Problem, ClusterError):
+        await visit.read_local(path_of(queue, "messages", message_id, "history"), returns=HistoryOut)
+        has_page = True
+    with suppress(Problem):
+        if found := await visit.get_from_leader(path_of(queue, "await"), returns=CompletionOut, message_id=message_id):
+            state = _describe(found)
+    return Outcome(queue, message_id, state, has_page)
+
+
+def _describe(found: CompletionOut) -> str:
+    if "fate" not in found:
+        return found["state"]
+    final = found["fate"]
+    if final["event"] == "moved":
+        return f"moved to {final.get('queue', 'another queue')}"
+    return _WORDS.get(final["event"], final["event"])
