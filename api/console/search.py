@@ -32,7 +32,7 @@ _PRINTED_ID = re.compile(rf"(?:message )?{_ID}")
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show the search results. Queues and topics are searched inside unless the text is exactly an id or a name."""
+    """Show the search results. The slow searches run only if the fast ones find nothing, or if the user asks."""
     params = visit.request.query
     text = params.get("text", "").strip().strip("…")  # pages abbreviate long text
     if not text:
@@ -45,7 +45,7 @@ async def show(visit: Visit) -> web.Response:
     schedules = await _schedule_names(visit, text)
     exact = [kind for kind, names in (("queues", found["queues"]), ("topics", topics)) if text in names]
     has_others = bool(found["producers"] or found["consumers"] or text in schedules)
-    is_deep = "after" in params or not (messages or exact)
+    is_deep = "after" in params or not (messages or found["queues"] or topics or schedules)
     if not (is_deep or has_others):
         if len(messages) == 1 and not (found["queues"] or topics):
             (one,) = messages
@@ -62,7 +62,7 @@ async def show(visit: Visit) -> web.Response:
         topics=topics,
         has_more_topics=has_more_topics,
         schedules=schedules,
-        workers=await _workers(visit, text),
+        workers=await _workers(visit, text) if is_deep else [],
         access_keys=await _access_keys(visit, text),
         nodes=[node.name for node in nodes if node.name == text],
         inside=inside,

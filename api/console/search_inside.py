@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from bisect import bisect_right
 from contextlib import suppress
 from dataclasses import dataclass, field
 from operator import itemgetter
@@ -58,11 +59,13 @@ async def search_inside(visit: Visit, text: str, after: str) -> Inside:
 
 async def _places(visit: Visit, after: str) -> list[str]:
     """Return the places that follow `after`: more than one request searches, unless they are the last ones."""
-    places = [f"queues/{each.queue}" for each in (await visible_queues(visit.request)).all]
+    queues = (await visible_queues(visit.request)).all
+    first = bisect_right(queues, after, key=lambda each: f"queues/{each.queue}")
+    places = [f"queues/{each.queue}" for each in queues[first : first + PLACES_MAX + 1]]
     start = after.removeprefix("topics/") if after.startswith("topics/") else ""
     with suppress(ClusterError):  # the search for topics by name reports this
         places += [f"topics/{each['topic']}" for each in (await find_topics(visit, "", start, PLACES_MAX + 1))[0]]
-    return sorted(each for each in places if each > after)
+    return places
 
 
 async def _search_queue(visit: Visit, queue: str, text: str, found: Inside) -> bool:

@@ -69,9 +69,10 @@ async def test_audit_filters_are_the_same_everywhere(capsys: pytest.CaptureFixtu
             query = urlencode(filters)
             assert [each["on"] for each in (await ask(node, "GET", f"/v1/audit?{query}"))["changes"]] == expected
             assert await command(node, capsys, *(f"--{name}={text}" for name, text in filters.items())) == expected
-            page = await Visitor(node).get(f"/changes?{query}")
+            fields = {name.replace("contains", "containing"): text for name, text in filters.items()}
+            page = await Visitor(node).get(f"/changes?{urlencode(fields)}")
             assert (resources(page.source), "i" in page.tags) == (expected, False)
-            assert page.form(**{name: text for name, text in filters.items() if name != "outcome"})
+            assert page.form(**{name: text for name, text in fields.items() if name != "outcome"})
 
 
 async def test_audit_filters_by_time_and_shows_what_it_has_searched(capsys: pytest.CaptureFixture[str]) -> None:

@@ -170,7 +170,7 @@ async def test_queue_is_paused_and_resumed_with_a_badge() -> None:
         await visitor.send(HERE, page.form(do="resume"))
         assert len(await receipts(visitor.node, "jobs", 1)) == 1
         log = (await visitor.get("/changes")).text
-        assert re.search(r"resume queue jobs paused true → false .* put queue jobs lease_ms 30 s → 5 s done", log)
+        assert re.search(r"resume queue jobs paused true → false .* put queue jobs lease 30 s → 5 s done", log)
 
 
 async def test_settings_take_units_and_separate_fields_for_backoff_and_rates() -> None:

@@ -19,7 +19,7 @@ async def test_key_is_told_about_the_workflows_that_it_may_not_see():
         make_key(node, ADMIN, "secret", "admin")
         make_key(node, KEY, "secret", "manager", "images")
         text = (await Visitor(node, Authorization=basic(KEY, "secret")).get(LIST)).text
-    assert ("may not see 1 workflow" in text, "No workflows" in text) == (True, False)
+    assert ("may not see 1 workflow" in text, "belong to" in text) == (True, False)
 
 
 async def test_step_that_is_retried_shows_its_last_error():

@@ -80,3 +80,20 @@ async def test_waiting_consumers_resources_and_key_usage_cover_all_nodes(tmp_pat
         cluster.nodes[other].kill()
         assert await last_used() == used
         assert (await cluster.ok(own, "GET", "/v1/keys", **admin))["silent"] == [other]
+
+
+async def test_sign_out_ends_the_session_on_every_node(tmp_path: Path) -> None:
+    async with Cluster(tmp_path) as cluster, ClientSession(headers={"Sec-Fetch-Site": "same-origin"}) as http:
+        leader = await cluster.leader()
+        key = await cluster.ok(leader, "POST", "/v1/keys", {"roles": ["admin"]})
+        urls = [f"{node.url}/console" for node in cluster.nodes.values()]
+        form = {"id": key["id"], "secret": key["secret"]}
+        async with http.post(f"{cluster.nodes[leader].url}/console/sign-in", data=form, allow_redirects=False) as reply:
+            cookie = {"Cookie": "; ".join(f"{name}={each.value}" for name, each in reply.cookies.items())}
+
+        async def statuses() -> list[int]:
+            return [(await http.get(f"{url}/access", headers=cookie, allow_redirects=False)).status for url in urls]
+
+        assert await statuses() == [200] * 3
+        await http.post(f"{urls[0]}/sign-out", data={"once": "a"}, headers=cookie, allow_redirects=False)
+        assert await statuses() == [303] * 3
