@@ -78,6 +78,9 @@ def add_console(app: web.Application, routes: tuple[Route, ...]) -> None:
 
 def _file(content: bytes, kind: str) -> Handler:
     async def answer(_: web.Request) -> web.Response:
-        return web.Response(body=content, content_type=kind, charset="utf-8", headers=_IMMUTABLE)
+        response = web.Response(body=content, content_type=kind, charset="utf-8", headers=_IMMUTABLE)
+        response.headers["Vary"] = "Accept-Encoding"
+        response.enable_compression()
+        return response
 
     return answer

@@ -11,10 +11,8 @@ import pytest
 from tests.api.keys import basic, keyed_gateway
 from tests.api.recorded import Recorded
 from tests.api.validated_requests import ask, send
-from tests.console.test_pages import HOSTILE, WIRE_BYTES_MAX
+from tests.console.test_pages import HOSTILE, WIRE_BYTES_MAX, files_wire_bytes
 from tests.console.visitor import Visitor, visited
-from trimaran.api.console.pages import FILES
-from trimaran.api.console.templates import DIRECTORY
 from trimaran.api.native.overview import flow
 from trimaran.api.native.overview.flow_history import ALL_QUEUES, series_of
 from trimaran.api.native.problems import report as problems
@@ -58,7 +56,7 @@ async def test_full_pages_stay_within_the_size_budget(recorded: Recorded) -> Non
         drawn = series if ago_s <= 900 else [ALL_QUEUES, series[-1]]  # the last is jobs
         measured = (12_345, 23_456, 1_000_000 + 7919 * ago_s % 999_983, 12_345)
         await recorded.history.add(flow.now_s() - ago_s, 10_000, dict.fromkeys(drawn, measured))
-    files_bytes = sum((DIRECTORY / name).stat().st_size for name in FILES)
+    files_bytes = await files_wire_bytes(Visitor(node))
     for path in ("?span=3d", "/queues", "/queues/jobs/flow?span=3d"):
         page = await Visitor(node).get(path)
         assert 20_000 < len(page.source.encode()) < WIRE_BYTES_MAX - files_bytes, path

@@ -17,7 +17,6 @@ from tests.console.visitor import Visitor, links, visited
 from trimaran.api.app import HttpServer
 from trimaran.api.console import visit
 from trimaran.api.console.pages import FILES, PAGES
-from trimaran.api.console.templates import DIRECTORY
 from trimaran.api.http.settings import HttpSettings
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.problems import Finding
@@ -29,6 +28,11 @@ HOSTILE = "<script>alert(1)</script>\"'><img src=x onerror=alert(1)>{{ 7 * 7 }}\
 
 async def message(visitor: Visitor, number: int, queue: str = "jobs") -> Any:
     return (await ask(visitor.node, "GET", f"/v1/queues/{queue}/messages/{number}")).document
+
+
+async def files_wire_bytes(visitor: Visitor) -> int:
+    """Return the size of the static files as a browser receives them."""
+    return sum([int((await visitor.get(f"/{name}")).headers["Content-Length"]) for name in FILES])
 
 
 async def populate(visitor: Visitor) -> None:
@@ -52,7 +56,7 @@ async def test_every_page_renders_changes_nothing_and_escapes_text() -> None:
     async with visited() as visitor:
         await populate(visitor)
         before = visitor.node.client.store.last_index
-        files_bytes = sum((DIRECTORY / name).stat().st_size for name in FILES)
+        files_bytes = await files_wire_bytes(visitor)
         seen, left = set[str](), {"", "/queues/jobs/send", "/queues/jobs/messages/3", "/queues/dead/messages/1"}
         while left:
             path = left.pop()
