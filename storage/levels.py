@@ -152,6 +152,8 @@ DEFAULT_DEDUP_LEVEL = 13
 
 REPLACEMENTS_LEVEL = 13
 """A message that a transaction sends is no duplicate of one that it has removed (`storage.rules.dedup`)."""
+TRANSACTION_DELETES_LEVEL = 13
+"""A transaction can delete a message that is not leased (`storage.rules.transactions`)."""
 
 NEEDED_QUEUES_LEVEL = 13
 """A subscription can refuse publishes while its queue is missing (`storage.rules.publish`)."""

@@ -9,8 +9,9 @@ from __future__ import annotations
 import base64
 import binascii
 import hmac
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC, datetime
+from functools import partial
 
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
@@ -82,14 +83,19 @@ async def authorize_and_handle(request: web.Request, right: Right, handler: Hand
         return await handler(request)
     what = request.match_info.handler.__name__.replace("_", " ")
     names = [*request.match_info.values(), "", ""]
+    return await audited(request, partial(_handle_change, request, right, handler), what, names[0], names[1])
+
+
+async def audited(
+    request: web.Request, handle: Callable[[], Awaitable[web.StreamResponse]], what: str, on: str, part: str
+) -> web.StreamResponse:
+    """Run `handle`, and record its change or its refusal in the audit log. The other arguments are as in `Change`."""
     grant = request[GRANT]
-    request[CHANGE] = Change(
-        grant.owner, request.app[KEYS].note_of(grant.owner), grant.holder_name, what, names[0], names[1]
-    )
+    request[CHANGE] = Change(grant.owner, request.app[KEYS].note_of(grant.owner), grant.holder_name, what, on, part)
     status = ABANDONED
     refusal = ""
     try:
-        response = await _handle_change(request, right, handler)
+        response = await handle()
         status = response.status
         return response
     except Problem as problem:

@@ -216,6 +216,7 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
         "UnsupportedOperation", "The queue is single-active, so its consumers must use the native API."
     ),
     refusals.MESSAGE_NOT_FOUND: lambda _: invalid("The message does not exist."),
+    refusals.DUPLICATE_MESSAGE: lambda _: invalid("The message is a duplicate."),
     refusals.MESSAGE_LEASED: lambda _: invalid("The message is in flight."),
     refusals.STALE_RECEIPT: lambda _: invalid("The receipt handle has expired."),
     refusals.REDRIVE_NOT_FOUND: lambda _: sqs("ResourceNotFoundException", "Task does not exist."),

@@ -15,6 +15,7 @@ from trimaran.api.console.display.bodies import format_body
 from trimaran.api.console.display.folding import fold_events
 from trimaran.api.console.display.formatting import clock, error_block, error_line, milliseconds, sentence, span
 from trimaran.api.console.forms import read_number
+from trimaran.api.console.preview import read_queue, require_same_queue
 from trimaran.api.console.redrive import reason_link
 from trimaran.api.console.selection import is_dead_letter, why_no_retry
 from trimaran.api.console.visit import Page, Visit, path_of
@@ -91,7 +92,13 @@ async def show(visit: Visit) -> web.Response:
     queue = visit.path_params["queue"]
     message_id = visit.path_params["message_id"]
     path = path_of(queue, "messages", message_id)
-    history = await visit.get(f"{path}/history", returns=HistoryOut)
+    info = await read_queue(visit)
+    try:
+        history = await visit.get(f"{path}/history", returns=HistoryOut)
+    except Problem as problem:
+        if problem.slug != "message-not-found" or not 0 < int(message_id) <= info["last_id"]:
+            raise
+        return await visit.render("message_gone.html", queue=queue, id=message_id, settings=info["settings"])
     message = None
     why = []
     final = history.get("fate")
@@ -122,7 +129,8 @@ async def show(visit: Visit) -> web.Response:
         is_dead=is_dead,
         can_retry=message is not None and not why_no_retry(visit, message, queue),
         same_reason=reason_link(message["dead"], message.get("task", "")) if message and is_dead else {},
-        has_priorities=message is not None and not (await read_settings(visit, queue)).groups,
+        has_priorities=message is not None and not msgspec.convert(info["settings"], QueueSettings).groups,
+        same_queue={"created": info["created"]},
         workflow=None if message is None else await workflow_of_step(visit, queue, message),
         queue=queue,
         id=message_id,
@@ -286,6 +294,7 @@ async def post(visit: Visit) -> web.Response:
     form = visit.form
     path = path_of(queue, "messages", message_id)
     here = visit.request.path
+    await require_same_queue(visit)
     match form.get("do"):
         case "now":
             await visit.call("PATCH", path, {"delay_ms": 0})

@@ -56,9 +56,6 @@ async def post(visit: Visit) -> web.Response:
         case "resume":
             await visit.call("POST", f"{path}/resume")
             return visit.redirect(here, "push-resumed")
-        case "retry-now":
-            await visit.call("POST", path_of(visit.path_params["queue"], "retry-now"))
-            return visit.redirect(here, "retried-now")
         case "delete":
             await visit.call("DELETE", path)
             return visit.redirect(here, "push-deleted")

@@ -134,7 +134,7 @@ async def post(visit: Visit) -> web.Response:
         case "retry-matching-confirmed" | "delete-matching-confirmed" as action:
             return await selection_by_filter.perform(visit, action.removesuffix("-matching-confirmed"))
         case "retry-now":
-            return await selection_by_filter.retry_all_now(visit)
+            return await selection_by_filter.confirm(visit, "retry", "retrying")
     raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
 
 

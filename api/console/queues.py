@@ -150,7 +150,7 @@ async def post(visit: Visit) -> web.Response:
     """Create a queue."""
     name = visit.form.get("queue", "").strip()
     check_queue(name, "queue")
-    await visit.call("PUT", path_of(name), {}, only_new=True)
+    await visit.call("PUT", path_of(name), {"fifo": True} if visit.form.get("fifo") else {}, only_new=True)
     return visit.redirect(f"/console/queues/{quote(name, safe='')}", "created")
 
 

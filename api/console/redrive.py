@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 from aiohttp import web
 
 from trimaran.api.console.forms import read_number
+from trimaran.api.console.preview import Preview, read_queue
 from trimaran.api.console.visit import Page, Visit, path_of
-from trimaran.api.http.problem import Problem, invalid
-from trimaran.api.responses import DeadLettersOut, DeadOut, PreviewOut, RedrivesOut
+from trimaran.api.http.problem import Problem
+from trimaran.api.responses import DeadLettersOut, DeadOut, PreviewOut, RedriveOut, RedrivesOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.rights import Right
@@ -49,25 +50,42 @@ async def show(visit: Visit) -> web.Response:
         found = by_task
     else:
         found = await visit.get(path_of(queue, "dead-letters"), returns=DeadLettersOut, group_by="reason_type")
-    tasks = (await visit.get(path_of(queue, "redrive"), returns=RedrivesOut))["tasks"]
-    preview = None
+    tasks = await _tasks(visit)
+    reason = params.get("reason")
+    counts = preview = None
     # Check the right before requesting a preview, because a refused request would appear in the audit log.
     may_move = visit.may(Right.MANAGE, queue)
-    if found["groups"] and may_move and not visit.is_stale:
+    # A page that reports a result has no preview, which would look as if the redrive still had to be started.
+    if found["groups"] and may_move and not visit.is_stale and "done" not in params:
         with suppress(ClusterError):  # without a leader nothing can be moved, as the page's banner explains
-            dry_run = {"dry_run": True, **_filter(params, params.get("reason"))}
-            preview = await visit.call("POST", path_of(queue, "redrive"), dry_run, returns=PreviewOut)
+            dry_run = {"dry_run": True, **_filter(params, reason)}
+            info = await read_queue(visit)
+            counts = await visit.call("POST", path_of(queue, "redrive"), dry_run, returns=PreviewOut)
+            preview = Preview.of(info, counts.get("as_of"))
+    selection = {name: params.get(name) for name in ("from", "by", "task")}
     return await visit.render(
         "redrive.html",
         queue=queue,
         groups=found["groups"][:GROUPS_MAX],
         is_complete=found["complete"] and len(found["groups"]) <= GROUPS_MAX,
         tasks=tasks,
-        reason=params.get("reason"),
+        undone=_undone(tasks),
+        reason=reason,
+        selection=selection | {"reason": None if reason is None else quote(reason)},
         is_running=any(task["state"] == "running" for task in tasks),
+        counts=counts,
         preview=preview,
         may_move=may_move,
     )
+
+
+async def _tasks(visit: Visit) -> list[RedriveOut]:
+    return (await visit.get(path_of(visit.path_params["queue"], "redrive"), returns=RedrivesOut))["tasks"]
+
+
+def _undone(tasks: list[RedriveOut]) -> set[int]:
+    """Return the numbers of the tasks that have been undone. An undo that was interrupted can be started again."""
+    return {task["undoes"] for task in tasks if "undoes" in task and task["state"] == "done"}
 
 
 def _filter(given: Mapping[str, str], reason: str | None) -> dict[str, Any]:
@@ -89,20 +107,21 @@ async def post(visit: Visit) -> web.Response:
     form = visit.form
     path = path_of(queue, "redrive")
     here = visit.request.path
-    task = form.get("task", "")
     if form.get("do") == "start":
         rate = form.get("rate", "")
         limit: dict[str, Any] = {"rate": {"messages": int(rate)}} if rate.isdecimal() and len(rate) < 8 else {}
-        limit["as_of"] = form.get("as_of") or None
-        if not form.get("beyond"):
-            limit["last_id"] = read_number(form, "last_id")
+        preview = await Preview.confirmed(visit)
+        limit["as_of"] = preview.as_of
+        limit["last_id"] = preview.last_id if form.get("beyond") else read_number(form, "scanned")
         await visit.call("POST", path, _filter(form, _reason(form)) | limit)
         return visit.redirect(here, "redriving")
-    if not task.isdecimal():
-        raise invalid("task", "this is not a task number", "Go back and use one of the page's buttons.")
+    task = read_number(form, "task")
     if form.get("do") == "stop":
         await visit.call("DELETE", f"{path}/{task}")
         return visit.redirect(here, "stopped")
+    if task in _undone(await _tasks(visit)):
+        detail = f"Redrive {task} has already been undone."
+        raise Problem(409, "already-undone", "There is nothing to undo", detail, remedy="Nothing was changed.")
     await visit.call("POST", f"{path}/{task}/undo", {})
     return visit.redirect(here, "undoing")
 

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from aiohttp import web
 
+from trimaran.api.console.preview import Preview, read_queue
 from trimaran.api.console.visit import Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.responses import ListedOut, RetriedOut, SummaryOut
@@ -16,7 +17,7 @@ from trimaran.storage.rights import Right
 Message = SummaryOut | ListedOut
 SELECTED_MAX = 100
 _FIELD = re.compile(r"m\.([1-9][0-9]{0,14})", re.ASCII)
-"""A selected message. In a confirmation, the field's value is the step that was shown for it."""
+"""A selected message. In a confirmation, the field's value is `Row.shown`."""
 _UNKNOWN = "The cluster did not confirm it. It may have taken effect: open the message before you try again."
 
 
@@ -28,9 +29,14 @@ class Row(NamedTuple):
     step: str
     note: str = ""
 
+    @property
+    def shown(self) -> str:
+        """The step and the message's state. The step is performed only if both are still the same."""
+        return f"{self.step} {self.message['state']} {self.message['attempts']}" if self.message else ""
+
 
 class ActionResult(NamedTuple):
-    """The result for one message: "done", "failed", "unknown" or "not tried". `moved_to` is its new place."""
+    """The result for one message: "done", "skipped", "failed", "unknown" or "not tried", and its new place."""
 
     message_id: int
     status: str
@@ -61,36 +67,44 @@ def _selected(visit: Visit) -> dict[int, str]:
 
 async def confirm(visit: Visit, action: str) -> web.Response:
     """Show the selected messages as they are now, and what `action` will do with each."""
+    queue = await read_queue(visit)
+    rows = [await _read_row(visit, action, message_id) for message_id in _selected(visit)]
+    return await visit.render(
+        "selection.html",
+        queue=queue["queue"],
+        action=action,
+        rows=rows,
+        preview=Preview.of(queue),
+        shown={f"m.{row.message_id}": row.shown for row in rows if row.step},
+        is_dead_letter=is_dead_letter,
+    )
+
+
+async def _read_row(visit: Visit, action: str, message_id: int) -> Row:
     queue = visit.path_params["queue"]
-    rows = []
-    for message_id in _selected(visit):
-        page = await visit.browse(queue, cursor=f"0-{message_id + 1}", limit=1)
-        message = next((each for each in page["messages"] if each["message_id"] == message_id), None)
-        if message is None:
-            rows.append(Row(message_id, None, "", "It is no longer in the queue."))
-        elif action == "delete":
-            rows.append(Row(message_id, message, "delete"))
-        elif note := why_no_retry(visit, message, queue):
-            rows.append(Row(message_id, message, "", note))
-        else:
-            rows.append(Row(message_id, message, "redrive" if is_dead_letter(message, queue) else "now"))
-    return await visit.render("selection.html", queue=queue, action=action, rows=rows, is_dead_letter=is_dead_letter)
+    page = await visit.browse(queue, cursor=f"0-{message_id + 1}", limit=1)
+    message = next((each for each in page["messages"] if each["message_id"] == message_id), None)
+    if message is None:
+        return Row(message_id, None, "", "It is no longer in the queue.")
+    if action == "delete":
+        return Row(message_id, message, "delete")
+    if note := why_no_retry(visit, message, queue):
+        return Row(message_id, message, "", note)
+    return Row(message_id, message, "redrive" if is_dead_letter(message, queue) else "now")
 
 
 async def perform(visit: Visit, action: str) -> web.Response:
     """Perform the confirmed steps, oldest message first, and report each result. A cluster error stops the rest."""
     queue = visit.path_params["queue"]
     results = list[ActionResult]()
-    steps = sorted(_selected(visit).items())
-    if not {step for _, step in steps} <= ({"delete"} if action == "delete" else {"redrive", "now"}):
-        raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
+    await Preview.confirmed(visit)
     is_stopped = False
-    for message_id, step in steps:
+    for message_id, shown in sorted(_selected(visit).items()):
         if is_stopped:
             results.append(ActionResult(message_id, "not tried", "The cluster is unavailable."))
             continue
         try:
-            results.append(ActionResult(message_id, "done", moved_to=await _perform(visit, queue, message_id, step)))
+            results.append(await _perform(visit, await _read_row(visit, action, message_id), shown))
         except Problem as problem:
             results.append(ActionResult(message_id, "failed", problem.document["detail"]))
         except ClusterError as error:
@@ -100,14 +114,17 @@ async def perform(visit: Visit, action: str) -> web.Response:
     return await visit.render("selection_result.html", queue=queue, action=action, results=results)
 
 
-async def _perform(visit: Visit, queue: str, message_id: int, step: str) -> RetriedOut | None:
-    """Perform one step, and return the message's new place if it has moved."""
-    path = path_of(queue, "messages", message_id)
-    part = str(message_id)
-    if step == "redrive":
-        return await visit.call("POST", f"{path}/retry", returns=RetriedOut, part=part)
-    if step == "now":
+async def _perform(visit: Visit, row: Row, shown: str) -> ActionResult:
+    """Perform a row's step, unless its message has changed since the confirmation."""
+    if not row.step or row.shown != shown:
+        return ActionResult(row.message_id, "skipped", row.note or "Its state has changed since the confirmation.")
+    path = path_of(visit.path_params["queue"], "messages", row.message_id)
+    part = str(row.message_id)
+    moved_to = None
+    if row.step == "redrive":
+        moved_to = await visit.call("POST", f"{path}/retry", returns=RetriedOut, part=part)
+    elif row.step == "now":
         await visit.call("PATCH", path, {"delay_ms": 0}, part=part)
     else:
         await visit.call("DELETE", path, part=part)
-    return None
+    return ActionResult(row.message_id, "done", moved_to=moved_to)

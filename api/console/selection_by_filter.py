@@ -14,6 +14,7 @@ from typing import Any
 from aiohttp import web
 
 from trimaran.api.console.forms import read_number
+from trimaran.api.console.preview import Preview, read_queue
 from trimaran.api.console.visit import Visit, path_of
 from trimaran.api.responses import MatchingOut
 from trimaran.cluster.client.errors import ClusterError
@@ -42,15 +43,16 @@ class Progress:
     is_complete: bool = False
 
 
-async def confirm(visit: Visit, action: str) -> web.Response:
+async def confirm(visit: Visit, action: str, state: str = "") -> web.Response:
     """Show the confirmation page, with the number of matching messages in each state.
 
-    The filters are taken from the query string.
+    The filters are taken from the query string, unless a `state` is given.
     """
-    filters = _filters(visit.request.query)
+    filters = _filters({"state": state} if state else visit.request.query)
+    queue = await read_queue(visit)
     progress = Progress()
     await _call_repeatedly(visit, action, filters | {"dry_run": True}, progress, COUNT_S)
-    return await _render(visit, action, filters, progress, is_preview=True)
+    return await _render(visit, action, filters, progress, Preview.of(queue), is_preview=True)
 
 
 async def perform(visit: Visit, action: str) -> web.Response:
@@ -58,37 +60,16 @@ async def perform(visit: Visit, action: str) -> web.Response:
 
     Messages that have begun to match since the confirmation page was shown are left alone.
     """
-    progress = Progress(
-        read_number(visit.form, "last_id"), visit.form.get("cursor") or None, visit.form.get("as_of") or None
-    )
+    preview = await Preview.confirmed(visit)
+    progress = Progress(preview.last_id, visit.form.get("cursor") or None, preview.as_of)
     filters = _filters(visit.form)
-    error = await _change(visit, action, filters, progress)
-    return await _render(visit, action, filters, progress, earlier=read_number(visit.form, "earlier"), error=error)
-
-
-async def retry_all_now(visit: Visit) -> web.Response:
-    """End the delay of all messages that wait for a retry."""
-    progress = Progress()
-    filters = {"state": "retrying"}
-    error = await _change(visit, "retry", filters, progress)
-    if progress.failed or not progress.is_complete:
-        return await _render(visit, "retry", filters, progress, error=error)
-    return visit.redirect(visit.request.path, "retried-now")
-
-
-async def _change(visit: Visit, action: str, filters: dict[str, Any], progress: Progress) -> str:
-    """Retry or delete matching messages for up to `WORK_S`, and add the results to `progress`.
-
-    Return an empty string if there was no error. After a `ClusterError`, return the error's text, so that the page can
-    offer to continue. But if `progress` has no position from which to continue, raise the error.
-    """
+    earlier = read_number(visit.form, "earlier")
+    error = ""
     try:
         await _call_repeatedly(visit, action, filters, progress, WORK_S)
-    except ClusterError as error:
-        if progress.last_id is None:
-            raise
-        return error.detail
-    return ""
+    except ClusterError as unavailable:  # the page offers to continue
+        error = unavailable.detail
+    return await _render(visit, action, filters, progress, preview, earlier=earlier, error=error)
 
 
 def _filters(given: Mapping[str, str]) -> dict[str, Any]:
@@ -122,6 +103,7 @@ async def _render(
     action: str,
     filters: dict[str, Any],
     progress: Progress,
+    preview: Preview,
     *,
     is_preview: bool = False,
     earlier: int = 0,
@@ -138,6 +120,7 @@ async def _render(
         action=action,
         filters=filters,
         progress=progress,
+        preview=preview._replace(last_id=progress.last_id or 0, as_of=progress.as_of),
         count=earlier + progress.messages.total(),
         is_preview=is_preview,
         error=error,

@@ -9,15 +9,33 @@ from urllib.parse import quote
 
 from aiohttp import web
 
+from trimaran.api.console.display.formatting import span
 from trimaran.api.console.forms import read_number, require_encodable
 from trimaran.api.console.message import DELAYS, read_settings
+from trimaran.api.console.preview import read_queue, require_same_queue
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.gateway.tracing import TRACE_ATTRIBUTES
 from trimaran.api.http.problem import Problem, invalid
-from trimaran.api.responses import ListedOut, SentOut
+from trimaran.api.responses import CommittedOut, ListedOut, SentOut
 
 _CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 """Control characters that a form field does not preserve."""
+
+_ORIGINAL_PROBLEMS = {
+    "message-not-found": (
+        "The original is no longer in the queue, so nothing was sent.",
+        "It may have been processed. If you still want the copy, send it again.",
+    ),
+    "message-leased": (
+        "A consumer is processing the original, so nothing was sent or deleted.",
+        "Wait until its lease has ended, or send the copy without deleting the original.",
+    ),
+    "different-shards": (
+        "The two queues are in different shards, so the original cannot be replaced in one step.",
+        "Send the copy without deleting the original, and then delete the original.",
+    ),
+}
+"""The cause and the remedy for each way in which the original can keep a copy from being sent."""
 
 
 async def show(visit: Visit) -> web.Response:
@@ -34,7 +52,11 @@ async def show(visit: Visit) -> web.Response:
         like = ""
         message = await _original(visit, queue, like)
     attributes = {name: value for name, value in message["attributes"].items() if not isinstance(value, bytes)}
-    target = _target(queue, message)
+    target = _target(visit, message)
+    settings = await read_settings(visit, target)
+    delays = {"0": "now"} | {str(delay_ms): f"in {text}" for delay_ms, text in DELAYS.items()}
+    if settings.delay_ms:
+        delays = {"": f"after the queue's delay of {span(settings.delay_ms)}"} | delays
     return await visit.render(
         "send.html",
         queue=queue,
@@ -44,16 +66,47 @@ async def show(visit: Visit) -> web.Response:
         is_editable=_is_editable(message["body"]),
         attributes=json.dumps(attributes, ensure_ascii=False, indent=2) if attributes else "",
         fields={name: message.get(name, "") for name in ("key", "group")},
-        priority=None if (await read_settings(visit, target)).groups else message.get("priority", 0),
-        delays=DELAYS,
+        priority=None if settings.groups else message.get("priority", 0),
+        delays=delays,
+        created=(await read_queue(visit))["created"],
     )
 
 
 async def post(visit: Visit) -> web.Response:
-    """Send the message, and delete the original if requested."""
+    """Send the message, and delete the original in the same transaction if requested."""
     queue = visit.path_params["queue"]
     form = visit.form
-    original = await _original(visit, queue, form.get("like", ""))
+    await require_same_queue(visit)
+    try:
+        target, message_id = await _send(visit, await _original(visit, queue, form.get("like", "")))
+    except Problem as problem:
+        if form.get("like") and problem.slug in _ORIGINAL_PROBLEMS:
+            detail, remedy = _ORIGINAL_PROBLEMS[problem.slug]
+            raise Problem(problem.status, problem.slug, "Nothing was sent", detail, remedy=remedy) from None
+        raise
+    return visit.redirect(f"/console/queues/{quote(target, safe='')}/messages/{message_id}", "sent")
+
+
+async def _send(visit: Visit, original: ListedOut) -> tuple[str, int]:
+    """Send the form's message, and return its queue and its id."""
+    form = visit.form
+    target = _target(visit, original)
+    message = _message(form, original)
+    if form.get("instead") and form.get("like"):
+        deletes = [{"queue": visit.path_params["queue"], "message_id": original["message_id"]}]
+        steps = {"deletes": deletes, "sends": [{"queue": target, "messages": [message]}]}
+        (sent,) = (await visit.call("POST", "/v1/transactions", steps, returns=CommittedOut))["sends"][0]["messages"]
+    else:
+        (sent,) = (await visit.call("POST", path_of(target, "messages"), message, returns=SentOut))["messages"]
+    if "duplicate" in sent:
+        field = "dedup_id" if "dedup_id" in message else "body"
+        detail = f"{target} took this for a duplicate of message {sent['message_id']}, so nothing was sent"
+        raise invalid(field, detail, "Change it, or wait until the queue's dedup window has passed.", status=409)
+    return target, sent["message_id"]
+
+
+def _message(form: dict[str, str], original: ListedOut) -> dict[str, Any]:
+    """Return the message to send: the form's values, and those of the original that the form cannot show."""
     message: dict[str, Any] = {"body": original["body"], "attributes": read_attributes(form.get("attributes", ""))}
     if "body" in form and _with_lf(form["body"]) != _with_lf(original["body"]):  # browsers send line breaks as CR LF
         has_crlf = "\r\n" in original["body"] if isinstance(original["body"], str) else False
@@ -66,20 +119,9 @@ async def post(visit: Visit) -> web.Response:
         message["attribute_types"] = kept_types
     # The form has no field for a key or group that an input element would alter, so the original is kept.
     message |= {name: value for name in ("key", "group") if (value := form.get(name, original.get(name)))}
-    message |= {name: read_number(form, name) for name in ("priority", "delay_ms") if _is_positive(form, name)}
-    target = _target(queue, original)
-    (sent,) = (await visit.call("POST", path_of(target, "messages"), message, returns=SentOut))["messages"]
-    if "duplicate" in sent:
-        detail = f"{target} took this for a duplicate of message {sent['message_id']}, so nothing was sent or deleted"
-        raise invalid("body", detail, "Change the body, or wait until the queue's dedup window has passed.", status=409)
-    if form.get("instead") and form.get("like"):
-        try:
-            await visit.call("DELETE", path_of(queue, "messages", form["like"]))
-        except Problem as problem:
-            # A 404 means that the original was acked or deleted in the meantime.
-            if problem.status != 404:
-                raise
-    return visit.redirect(f"/console/queues/{quote(target, safe='')}/messages/{sent['message_id']}", "sent")
+    if form.get("dedup_id"):
+        message["dedup_id"] = form["dedup_id"]
+    return message | {name: read_number(form, name) for name in ("priority", "delay_ms") if form.get(name)}
 
 
 async def _original(visit: Visit, queue: str, message_id: str) -> ListedOut:
@@ -93,9 +135,9 @@ async def _original(visit: Visit, queue: str, message_id: str) -> ListedOut:
     return message
 
 
-def _target(queue: str, original: ListedOut) -> str:
+def _target(visit: Visit, original: ListedOut) -> str:
     """Return the queue to send to. A copy of a dead letter goes to its source queue, where the consumers are."""
-    return original["dead"]["queue"] if "dead" in original else queue
+    return original["dead"]["queue"] if "dead" in original else visit.form.get("to") or visit.path_params["queue"]
 
 
 def _with_lf(body: str | bytes) -> str | bytes:
@@ -118,11 +160,6 @@ def read_attributes(text: str) -> dict[str, Any]:
         )
     require_encodable("attributes", attributes)
     return attributes
-
-
-def _is_positive(form: dict[str, str], name: str) -> bool:
-    text = form.get(name, "")
-    return text.isdecimal() and int(text[:16]) > 0
 
 
 PAGES = (Page("/console/queues/{queue}/send", show, post),)

@@ -1,4 +1,4 @@
-"""The queue settings page: edit settings after reviewing a diff, and purge or delete the queue.
+"""The queue settings page: edit settings after reviewing a diff.
 
 The form submits each setting twice: the new value, and under `was.` the value that was displayed. This allows saving
 only the edited settings, and detecting that another user changed one of them in the meantime.
@@ -14,7 +14,6 @@ from aiohttp import web
 
 from trimaran.api.console.display import setting_fields as fields
 from trimaran.api.console.forms import require_encodable
-from trimaran.api.console.removal import destroy
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large
@@ -73,11 +72,9 @@ def _locked(visit: Visit, settings: dict[str, Any]) -> dict[str, str]:
 
 
 async def post(visit: Visit) -> web.Response:
-    """Review the changes, return to the form, save, purge or delete."""
+    """Review the changes, return to the form, or save."""
     name = visit.path_params["queue"]
     do = visit.form.get("do")
-    if do in ("purge", "delete"):
-        return await destroy(visit, name)
     if _is_too_large(visit.form):
         raise too_large(REQUEST_BODY_BYTES_MAX)
     if do == "edit":

@@ -230,7 +230,6 @@ CONFIRMATIONS = {
     "deleted": "Queue deleted.",
     "push-saved": "Push target saved.",
     "push-resumed": "Push resumed. Messages that have failed still wait for their backoff.",
-    "retried-now": "The messages that waited for a retry are ready.",
     "push-deleted": "Push target deleted.",
     "redriving": "Redrive started.",
     "stopped": "Redrive stopped. Use Undo to return the messages that were already moved.",

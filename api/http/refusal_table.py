@@ -142,6 +142,11 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "There is no such message",
         "GET /v1/queues/{queue}/messages/{message_id} shows what happened to it.",
     ),
+    refusals.DUPLICATE_MESSAGE: (
+        409,
+        "A new message is a duplicate, so nothing was sent or deleted",
+        "Give it another dedup id, or wait until the queue's dedup window has passed.",
+    ),
     refusals.MESSAGE_LEASED: (
         409,
         "The message is leased",

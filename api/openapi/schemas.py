@@ -52,7 +52,7 @@ _RULES: dict[str, dict[str, Any]] = {
     "QuotaIn": {"minProperties": 1},
     "CloudEvent": {"additionalProperties": {"type": ["string", "integer", "boolean"]}},
     "Transaction": {
-        "not": {"properties": {name: {"maxItems": 0} for name in ("acks", "nacks", "extends", "sends")}},
+        "not": {"properties": {name: {"maxItems": 0} for name in ("acks", "nacks", "extends", "deletes", "sends")}},
     },
 }
 """Constraints that the types cannot express. Most of them relate several fields."""

@@ -1,21 +1,25 @@
-"""Transactions: sends and settlements that are applied atomically."""
+"""Transactions: sends, settlements and deletions that are applied atomically."""
 
 from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN, TRANSACTION_DELETES_LEVEL
 from trimaran.storage.limits import TRANSACTION_MESSAGES_MAX, TRANSACTION_STEPS_MAX
-from trimaran.storage.operations.command import Command, distinct, level_of
+from trimaran.storage.operations.command import Command, Done, distinct, level_of
+from trimaran.storage.operations.messages import CancelMessage
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Settled, SettleOperation
 from trimaran.storage.operations.traits import QueueLayout, Scope, send_traits
 from trimaran.storage.rights import Need, Right
 
-Step = Send | SettleOperation
+Step = Send | SettleOperation | CancelMessage
 
 
 def count_messages(step: Step) -> int:
-    """Count the messages that a step sends or settles."""
+    """Count the messages that a step sends, settles or deletes."""
+    if isinstance(step, CancelMessage):
+        return 1
     return step.count if isinstance(step, Send) else sum(claim.count for claim in step.claims)
 
 
@@ -26,7 +30,8 @@ def _cost_of_steps(transaction: Transaction, layout: QueueLayout) -> int:
 class Transaction(Command["Committed"], frozen=True, tag=14):
     """Apply all steps or none. If a step is refused, its refusal is the outcome.
 
-    A stale claim refuses the whole transaction, and `Refused.stale` lists its messages.
+    A stale claim refuses the whole transaction, and `Refused.stale` lists its messages. So does the deletion of a
+    leased message. A transaction that deletes is also refused if it sends a duplicate, which would replace nothing.
     """
 
     traits = send_traits(
@@ -48,6 +53,11 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
         return [step for step in self.steps if isinstance(step, Send)]
 
     @property
+    def deletes(self) -> bool:
+        """Whether a step deletes a message."""
+        return any(isinstance(step, CancelMessage) for step in self.steps)
+
+    @property
     def is_valid(self) -> bool:
         return (
             0 < len(self.steps) <= TRANSACTION_STEPS_MAX
@@ -58,7 +68,8 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
 
     @property
     def level_required_by_values(self) -> int:
-        return max([super().level_required_by_values, *map(level_of, self.steps)])
+        own = TRANSACTION_DELETES_LEVEL if self.deletes else LEVEL_MIN
+        return max([own, super().level_required_by_values, *map(level_of, self.steps)])
 
     def without_optional_values(self) -> Transaction:
         plain = super().without_optional_values()
@@ -81,5 +92,5 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
 class Committed(msgspec.Struct, array_like=True, frozen=True, tag=9):
     """The transaction was committed."""
 
-    outcomes: list[Sent | Settled]
+    outcomes: list[Sent | Settled | Done]
     """The outcomes of its steps, in order."""

@@ -10,16 +10,18 @@ import msgspec
 from trimaran.storage.base.key_index import KeyIndex
 from trimaran.storage.base.protocols import State
 from trimaran.storage.levels import REPLACEMENTS_LEVEL
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.refusals import MALFORMED, STALE_RECEIPT, Refused
+from trimaran.storage.operations.messages import CancelMessage
+from trimaran.storage.operations.refusals import DUPLICATE_MESSAGE, MALFORMED, MESSAGE_LEASED, STALE_RECEIPT, Refused
 from trimaran.storage.operations.send import Send, Sent
-from trimaran.storage.operations.settle import Ack, Extend, Nack, Settled
-from trimaran.storage.operations.transactions import Committed, Transaction
+from trimaran.storage.operations.settle import Settled
+from trimaran.storage.operations.transactions import Committed, Step, Transaction
 from trimaran.storage.rules.batches import EntryBlock
+from trimaran.storage.rules.messages import find_message
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 T = TypeVar("T")
-Step = Send | Ack | Nack | Extend
 
 
 class UndoLog(State):
@@ -98,19 +100,23 @@ def transact(
         return Refused(MALFORMED)
 
     def steps() -> Committed | Refused:
-        outcomes: list[Sent | Settled] = []
+        outcomes: list[Sent | Settled | Done] = []
         offset = 0
         blocks = iter(operation.block_bytes)
         for number, step in enumerate(operation.steps):
             size = next(blocks) if isinstance(step, Send) else 0
             block = EntryBlock(bodies.block[offset : offset + size], bodies.offset + offset, bodies.sender)
             offset += size
+            if isinstance(step, CancelMessage) and _is_leased(work, step):
+                return Refused(MESSAGE_LEASED, step=number)
             outcome = do(work, step, block)
             if isinstance(outcome, Refused):
                 return msgspec.structs.replace(outcome, step=number)
             if isinstance(outcome, Settled) and outcome.stale:
                 return Refused(STALE_RECEIPT, step=number, stale=outcome.stale)
-            assert isinstance(outcome, Sent | Settled)
+            if isinstance(outcome, Sent) and any(run.duplicate for run in outcome.runs) and operation.deletes:
+                return Refused(DUPLICATE_MESSAGE, step=number)
+            assert isinstance(outcome, Sent | Settled | Done)
             outcomes.append(outcome)
         return Committed(outcomes)
 
@@ -119,3 +125,9 @@ def transact(
     outcome = all_or_nothing(work, steps)
     work.removed = None
     return outcome
+
+
+def _is_leased(work: UnitOfWork, step: CancelMessage) -> bool:
+    queue = work.queue(step.queue)
+    found = None if queue is None else find_message(work, queue, step.message_id)
+    return found is not None and found[1].token > 0

@@ -7,7 +7,10 @@ from typing import Any
 import pytest
 
 from tests.api.fake_client import Gateway
+from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import MSGPACK, Answer, ask, receipts, send
+from trimaran.storage.levels import TRANSACTION_DELETES_LEVEL
+from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.transactions import Transaction
 
@@ -228,3 +231,30 @@ async def test_invalid_transaction_is_rejected_and_changes_nothing(
 
 async def test_transaction_accepts_the_maximum_number_of_messages(node: Gateway) -> None:
     assert (await transact(node, sends=[sends(10)] * 100)).status == 200
+
+
+async def test_transaction_deletes_a_message_from_its_level_on(node: Gateway) -> None:
+    await send(node, "jobs", "leased", "ready")
+    await receipts(node, "jobs", 1)
+    refused = await transact(node, deletes=[{"queue": "jobs", "message_id": each} for each in (2, 1)])
+    assert (refused.status, refused["field"], await bodies(node, "jobs")) == (409, "$.deletes[1]", ["leased", "ready"])
+    await transact(node, deletes=[{"queue": "jobs", "message_id": 2}])
+    assert level_of(node.client.asked[-1]) == TRANSACTION_DELETES_LEVEL
+    assert await bodies(node, "jobs") == ["leased"]
+
+
+async def test_transaction_that_deletes_needs_the_right_to_manage_and_is_audited() -> None:
+    admin, consumer = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1"
+    async with keyed_gateway() as node:
+        make_key(node, admin, "secret", "admin")
+        make_key(node, consumer, "secret", "consumer", "jobs")
+        as_admin = basic(admin, "secret")
+        await ask(node, "PUT", "/v1/queues/jobs", {}, Authorization=as_admin)
+        await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "a"}, Authorization=as_admin)
+        steps = {"deletes": [{"queue": "jobs", "message_id": 1}]}
+        for key, status in ((consumer, 403), (admin, 200)):
+            response = await ask(node, "POST", "/v1/transactions", steps, Authorization=basic(key, "secret"))
+            assert response.status == status
+        changes = (await ask(node, "GET", "/v1/audit", Authorization=as_admin))["changes"]
+        found = {(each["key"], each["outcome"]) for each in changes if each["on"] == "jobs/1"}
+        assert found == {(consumer, "refused"), (admin, "done")}

@@ -93,7 +93,7 @@ async def test_roles_apply_in_the_console_as_in_the_api(visitor: Visitor) -> Non
     page = await visitor.get("/queues/shop-a", Cookie=cookie)
     assert (page.status, "hush" in page.text) == (200, False), "a producer does not read messages"
     for path, form in (
-        ("/queues/shop-a/settings", {"do": "purge", "name": "shop-a", "last_id": "1"}),
+        ("/queues/shop-a/purge", {"do": "purge", "name": "shop-a", "last_id": "1"}),
         ("/queues/shop-a/settings", {"do": "save", "attempts_max": "1", "was.attempts_max": "0"}),
         ("/queues/shop-a/messages/1", {"do": "cancel"}),
         ("/queues", {"queue": "mine"}),
@@ -110,9 +110,9 @@ async def test_cross_site_forms_are_refused(visitor: Visitor) -> None:
         {"Sec_Fetch_Site": "", "Origin": "https://evil.example"},
         {"Sec_Fetch_Site": "", "Origin": "null"},
     ):
-        assert (await visitor.send("/queues/other/settings", form, Cookie=cookie, **foreign)).status == 403
+        assert (await visitor.send("/queues/other/purge", form, Cookie=cookie, **foreign)).status == 403
     own = {"Sec_Fetch_Site": "", "Origin": f"http://127.0.0.1:{visitor.node.port}"}
-    assert (await visitor.send("/queues/other/settings", form, Cookie=cookie, follow=False, **own)).status == 303
+    assert (await visitor.send("/queues/other/purge", form, Cookie=cookie, follow=False, **own)).status == 303
 
 
 async def test_keyless_cluster_admits_only_local_browsers() -> None:

@@ -80,8 +80,8 @@ async def test_selection_is_confirmed_and_reports_each_result_once() -> None:
         await ask(visitor.node, "DELETE", "/v1/queues/dead/messages/3")
         for _ in range(2):
             report = await visitor.send(path, page.form(do="retry-confirmed"))
-            assert "Retried 2 of 3 messages; 1 failed." in report.text
-            assert re.search(r"3 failed .* 2 retried now jobs / 6 4 retried now jobs / 7", report.text)
+            assert "Retried 2 of 3 messages; 1 skipped." in report.text
+            assert re.search(r"3 skipped .* 2 retried now jobs / 6 4 retried now jobs / 7", report.text)
         assert await listed(visitor.node, "") == [7, 6]
         assert rows(await follow(visitor, report, "autofocus")) == [5, 1]
         page = await select(visitor, path, "delete", 1, 5)

@@ -298,11 +298,13 @@ async def test_queue_is_created_changed_purged_and_deleted_but_never_replaced() 
         shown = await visitor.send("/queues/new/settings", page.form(do="review") | {"lease_ms": "9000"})
         await visitor.send("/queues/new/settings", shown.form(do="save"))
         assert (await ask(visitor.node, "GET", "/v1/queues/new"))["settings"]["lease_ms"] == 9000
-        form = page.form(do="purge")
-        assert (await visitor.send("/queues/new/settings", form | {"name": "nwe"})).status == 400
+        assert {"/queues/new/purge", "/queues/new/delete"} <= links(page)
+        form = (await visitor.get("/queues/new/purge")).form(do="purge")
+        assert (await visitor.send("/queues/new/purge", form | {"name": "nwe"})).status == 400
         assert (await ask(visitor.node, "GET", "/v1/queues/new"))["ready"] == 1
-        assert "Queue purged" in (await visitor.send("/queues/new/settings", form | {"name": "new"})).text
-        await visitor.send("/queues/new/settings", form | {"name": "new", "do": "delete"})
+        assert "Queue purged" in (await visitor.send("/queues/new/purge", form | {"name": "new"})).text
+        form = (await visitor.get("/queues/new/delete")).form(do="delete")
+        await visitor.send("/queues/new/delete", form | {"name": "new"})
         assert (await ask(visitor.node, "GET", "/v1/queues/new")).status == 404
 
 
@@ -378,11 +380,11 @@ async def test_malformed_input_is_refused_with_400() -> None:
                 assert (await visitor.send(where, form)).status == 400, value[:30]
 
 
-async def test_send_as_new_keeps_the_original_if_the_copy_is_a_duplicate() -> None:
+async def test_send_as_new_says_if_the_copy_is_a_duplicate() -> None:
     async with visited() as visitor:
         await ask(visitor.node, "PUT", "/v1/queues/jobs", {"dedup_by": "content", "dedup_window_ms": 60_000})
         await ask(visitor.node, "POST", "/v1/queues/jobs/messages", {"body": "x"})
         form = (await visitor.get("/queues/jobs/send?like=1")).form(do="send", like="1")
-        page = await visitor.send("/queues/jobs/send", form | {"body": "x", "instead": "yes"})
+        page = await visitor.send("/queues/jobs/send", form | {"body": "x"})
         assert "duplicate of message 1" in page.source
         assert (await message(visitor, 1))["body"] == "x"

@@ -95,11 +95,11 @@ async def test_invalid_setting_is_named_and_the_input_is_kept(typed: dict[str, s
 @pytest.mark.parametrize("do", ["purge", "delete"])
 async def test_purge_and_delete_spare_newer_messages_unless_confirmed(do: str) -> None:
     async with visited() as visitor:
-        form = (await visitor.get(SETTINGS)).form(do="purge") | {"name": "jobs", "do": do}
+        form = (await visitor.get(path := f"/queues/jobs/{do}")).form(do=do) | {"name": "jobs"}
         await send(visitor.node, "jobs", "unseen")
-        assert (await visitor.send(SETTINGS, form)).status == 409
+        assert (await visitor.send(path, form)).status == 409
         assert (await ask(visitor.node, "GET", JOBS))["ready"] == 1
-        assert f"Queue {do}d" in (await visitor.send(SETTINGS, form | {"newer": "yes"})).text
+        assert f"Queue {do}d" in (await visitor.send(path, form | {"newer": "yes"})).text
 
 
 async def test_redrive_skips_dead_letters_that_arrived_after_the_preview() -> None:

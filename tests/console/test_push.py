@@ -50,6 +50,8 @@ async def test_push_target_is_set_tested_rotated_and_deleted(visitor):
     assert "X-Key" not in (await press(visitor, "save", no_headers="yes")).text
     endpoint.status = 500
     assert "was not delivered: HTTP 500" in (await press(visitor, "test")).text
+    deletion = await visitor.get(f"{JOBS}/delete")
+    assert ("push target is deleted: http://127.0.0.1" in deletion.text, "hush" in deletion.source) == (True, False)
     assert "has no push target" in (await press(visitor, "delete")).text
 
 
@@ -131,7 +133,7 @@ async def test_push_queue_of_an_sns_subscription_offers_only_what_works(visitor)
         assert (await visitor.get(path)).status == 200, path
     assert {form["do"] for form in push.forms if "do" in form} == {"pause", "resume"}
     settings = (await visitor.get(f"{SNS}/settings")).source
-    assert 'value="delete"' not in settings
+    assert f"{SNS}/delete" not in settings
     assert re.search(r'name="delete_unused_after_ms"[^>]* disabled', settings)
     assert "active Messages are posted" in (await press(visitor, "resume", f"{SNS}/push")).text
     assert "Queue paused" in (await press(visitor, "pause", SNS)).text
@@ -139,7 +141,7 @@ async def test_push_queue_of_an_sns_subscription_offers_only_what_works(visitor)
     visitor.node.client.pass_time(1000)
     assert (await ask(visitor.node, "GET", f"/v1{SNS}"))["ready"] == 1
     assert "Sent." in (await press(visitor, "send", f"{SNS}/send", body="x")).text
-    assert "Queue purged" in (await press(visitor, "purge", f"{SNS}/settings", name=SNS_QUEUE)).text
+    assert "Queue purged" in (await press(visitor, "purge", f"{SNS}/purge", name=SNS_QUEUE)).text
 
 
 @pytest.mark.parametrize("query", ["containing=news", f"state=dead&source={SNS_QUEUE}"], ids=["search", "source"])

@@ -62,7 +62,7 @@ async def test_form_errors_name_the_label_and_keep_the_input(visitor: Visitor) -
         (SEND, {"do": "send"}, "key", HOSTILE * 50, "Key: "),
         (SETTINGS, {"do": "review"}, "tags", "x" * 200_000, "Tags: the fields of this form"),
         (SETTINGS, {"do": "review"}, "lease_ms", "x" * 5000, "Lease: 'xxx"),
-        (SETTINGS, {"do": "purge"}, "name", "job", "Queue's name: this is not"),
+        ("/queues/jobs/purge", {"do": "purge"}, "name", "job", "Queue's name: this is not"),
         ("/cluster", {"do": "add", "address": "127.0.0.1:1"}, "member", "{n}", "Name: this is not a valid node name"),
         ("/cluster", {"do": "add", "member": "n9"}, "address", "n9", "Raft address: "),
         ("/topics/news", {"try": "yes"}, "attributes", "{", "Attributes: this is not a JSON object"),
@@ -91,7 +91,7 @@ async def test_refused_form_keeps_boxes_and_choices_and_opens_its_folds(visitor:
     page = await visitor.send("/access", NEW_KEY | {"queues": "", "consumer": "yes"})
     assert re.findall(r'name="(\w+)" value="yes" checked', page.source) == ["viewer", "consumer"]
     page = await visitor.send(SEND, {"do": "send", "attributes": "{", "priority": "7", "delay_ms": "600000"})
-    assert re.findall(r'selected="">([^<]*)', page.source) == ["7", "in 10 min"]
+    assert re.findall(r" selected>([^<]*)", page.source) == ["7", "in 10 min"]
 
 
 async def test_refused_form_keeps_its_idempotency_key_only_if_it_may_have_taken_effect(visitor: Visitor) -> None:

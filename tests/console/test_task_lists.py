@@ -154,7 +154,8 @@ async def test_retry_all_now_is_offered_with_the_count_and_leaves_scheduled_work
         True,
         True,
     )
-    await visitor.send(PAGE, page.form(do="retry-now"))
+    page = await visitor.send(PAGE, page.form(do="retry-now"))
+    assert "Retried 2 messages." in (await visitor.send(PAGE, page.form(do="retry-matching-confirmed"))).text
     assert (await ids(node, "ready"), await ids(node, "ready", "mail"), await ids(node, "delayed")) == (
         [2, 6],
         [3],

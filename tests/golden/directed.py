@@ -97,8 +97,11 @@ class Writer:
     def replace_first(self, queue: str, to: str = "", **options) -> None:
         """Receive the first message of a queue. Then ack it and send another one, in one transaction."""
         self.do(Receive(queue, 1, 1000, 1))
+        self.replace(Ack(queue, [Claim(1, 1, 1)]), to or queue, **options)
+
+    def replace(self, removal, to: str, **options) -> None:
         block = encode_block([(b"replacement", b"")])
-        steps = [Ack(queue, [Claim(1, 1, 1)]), Send(to or queue, 1, [Run(1, Options(**options))])]
+        steps = [removal, Send(to, 1, [Run(1, Options(**options))])]
         item = encode_item(1, 10 * len(self.script.payloads) + 1, Transaction(steps, [len(block)]), block)
         self.script.payloads.append(encode_entry(self.now_ms, [item]))
 
@@ -141,6 +144,7 @@ def scripts() -> list[Script]:
     cases += (_senders, _authorities)
     cases += (_refused_and_repeated_runs, _selective_redrives, _bulk_changes)
     cases += (_default_dedup_and_replacements, _needed_queues, _moved_dedup_ids, _recreated_topic)
+    cases += (_deleting_transactions,)
     cases += (_ledgers,)
     cases += (_unlimited_retention, _used_ids)
     cases += (_workflow_digests, _declined_backups)
@@ -1023,6 +1027,18 @@ def _default_dedup_and_replacements() -> Writer:
     log.send("q", dedup_id="a")
     log.after(5 * MINUTE_MS)
     log.send("q", dedup_id="a")
+    return log
+
+
+def _deleting_transactions() -> Writer:
+    log = Writer("transactions delete a message unless it is leased, gone, or replaced by a duplicate")
+    log.do(RaiseLevel(13))
+    log.queue("q")
+    for dedup_id in "abc":
+        log.send("q", dedup_id=dedup_id)
+    log.do(Receive("q", 1, 1000, 1))
+    for message_id, dedup_id in ((1, "a"), (2, "c"), (2, "b"), (2, "d")):
+        log.replace(messages.CancelMessage("q", message_id), "q", dedup_id=dedup_id)
     return log
 
 

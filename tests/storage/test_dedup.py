@@ -9,6 +9,7 @@ import pytest
 from tests.storage.test_machine import Shard
 from tests.storage.test_topics_model import Topics
 from trimaran.storage.block import encode_block
+from trimaran.storage.operations.messages import CancelMessage
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
@@ -208,3 +209,17 @@ def test_transaction_that_is_refused_leaves_the_original_a_duplicate(life):
     life.replace(Ack("q", life.receive("q")), "gone", [b"b"])
     life.send("q", b"c", dedup_id="x")
     assert life.bodies("q") == [b"a"]
+
+
+@pytest.mark.parametrize(
+    ("message_id", "dedup_id", "kept"),
+    [(2, "b", b"a c new"), (2, "x", b"a c new"), (1, "a", b"a b c"), (2, "c", b"a b c"), (9, "x", b"a b c")],
+    ids=["same-id", "new-id", "leased", "duplicate-of-another", "gone"],
+)
+def test_transaction_that_deletes_replaces_the_message_or_changes_nothing(life, message_id, dedup_id, kept):
+    life.queue("q")
+    for name in "abc":
+        life.send("q", name.encode(), dedup_id=name)
+    life.receive("q")
+    life.replace(CancelMessage("q", message_id), "q", [b"new"], dedup_id=dedup_id)
+    assert life.bodies("q") == kept.split()

@@ -1,24 +1,26 @@
 """The transaction route, which settles and sends messages atomically in one log entry.
 
-Steps run in the order acks, nacks, extends, sends. Each behaves like the separate request.
+Steps run in the order acks, nacks, extends, deletes, sends. Each behaves like the separate request.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Annotated, NamedTuple, TypeVar
 
 import msgspec
 from aiohttp import web
 from msgspec import UNSET
 
+from trimaran.api.access.authentication import audited
 from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn
 from trimaran.api.gateway.receipts import read_receipts, stale_pairs
 from trimaran.api.gateway.submit import ENVELOPE_BYTES, submit
 from trimaran.api.gateway.tracing import Trace, trace_of
 from trimaran.api.http.fields import Count, QueueName
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
-from trimaran.api.http.request import RequestBody, check_queue, read_either, respond, too_large
+from trimaran.api.http.request import MESSAGE_ID_MAX, RequestBody, check_queue, read_either, respond, too_large
 from trimaran.api.native.messages.send import SentMessageOut, encode_batch, sent_messages
 from trimaran.api.native.messages.settle import AckIn, ExtendIn, NackIn, ack_of, check_nack, extend_of, nack_of
 from trimaran.api.native.messages.shared_ids import check_distinct
@@ -34,10 +36,11 @@ from trimaran.storage.limits import (
     TRANSACTION_STEPS_MAX,
 )
 from trimaran.storage.operations import refusals
+from trimaran.storage.operations.messages import CancelMessage
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
-from trimaran.storage.operations.transactions import Transaction, count_messages
+from trimaran.storage.operations.transactions import Step, Transaction, count_messages
 from trimaran.storage.rights import Right
 
 # A transaction is applied in one tick, which may block a shard's event loop for at most 100 ms. The gateway knows
@@ -70,6 +73,13 @@ class ExtendsIn(ExtendIn, kw_only=True):
     queue: QueueName
 
 
+class DeletesIn(RequestBody):
+    """A message to delete. It must not be leased, and no message of the transaction may be a duplicate."""
+
+    queue: QueueName
+    message_id: Annotated[int, msgspec.Meta(ge=1, le=MESSAGE_ID_MAX)]
+
+
 class SendsIn(RequestBody):
     """Messages to send to a queue."""
 
@@ -93,6 +103,7 @@ class _SettleSteps(RequestBody):
     acks: _Steps[AcksIn] = []
     nacks: _Steps[NacksIn] = []
     extends: _Steps[ExtendsIn] = []
+    deletes: _Steps[DeletesIn] = []
 
     def without_free_text(self) -> RequestBody:
         """Omit the reasons of the nacks."""
@@ -100,7 +111,7 @@ class _SettleSteps(RequestBody):
 
 
 class TransactionIn(_SettleSteps):
-    """Steps that run atomically, in this order: acks, nacks, extends, sends."""
+    """Steps that run atomically, in this order: acks, nacks, extends, deletes, sends."""
 
     encoded_bytes_max = OPERATION_BYTES_MAX
     sends: _Steps[SendsIn] = []
@@ -108,6 +119,7 @@ class TransactionIn(_SettleSteps):
     def members(self) -> int:
         """Count the lists, the fields of their steps, and the fields of the messages."""
         members = sum([2 * len(self.acks), 3 * len(self.extends), 2 * len(self.nacks), 2 * len(self.sends)])
+        members += 2 * len(self.deletes)
         for nack in self.nacks:
             if nack.delay_ms is not UNSET:
                 members += 1
@@ -115,7 +127,7 @@ class TransactionIn(_SettleSteps):
                 members += 1
         notes = [each.notes for each in self.acks] + [each.notes for each in self.extends]
         members += sum([1 + len(each) for each in notes if each])
-        lists = sum([bool(steps) for steps in (self.acks, self.nacks, self.extends, self.sends)])
+        lists = sum([bool(steps) for steps in (self.acks, self.nacks, self.extends, self.deletes, self.sends)])
         return lists + members + sum([message.members() for step in self.sends for message in step.messages])
 
 
@@ -130,7 +142,7 @@ class _Step(NamedTuple):
     and token to its index in the step's list.
     """
 
-    operation: Ack | Nack | Extend | Send
+    operation: Step
     place: str
     positions: dict[tuple[int, int], int] = {}
 
@@ -151,10 +163,15 @@ class CommittedOut(msgspec.Struct):
     sends: list[SendsOut]
 
 
-async def commit_transaction(request: web.Request) -> web.Response:
-    """Ack, nack, extend and send atomically."""
+async def commit_transaction(request: web.Request) -> web.StreamResponse:
+    """Ack, nack, extend, delete and send atomically."""
     params = await read_either(request, TransactionIn, PackedTransactionIn)
-    return await _commit(request, params, trace_of(request.headers))
+    commit = partial(_commit, request, params, trace_of(request.headers))
+    if not params.deletes:
+        return await commit()
+    queues = ", ".join(dict.fromkeys(each.queue for each in params.deletes))
+    ids = ", ".join(str(each.message_id) for each in params.deletes)
+    return await audited(request, commit, "delete in transaction", queues, ids)
 
 
 async def _commit(request: web.Request, params: TransactionIn | PackedTransactionIn, trace: Trace) -> web.Response:
@@ -162,6 +179,9 @@ async def _commit(request: web.Request, params: TransactionIn | PackedTransactio
     for name in ("acks", "nacks", "extends"):
         for number, step in enumerate(getattr(params, name)):
             steps += _settle(step, f"$.{name}[{number}]")
+    for number, deleting in enumerate(params.deletes):
+        check_queue(deleting.queue, f"$.deletes[{number}].queue")
+        steps.append(_Step(CancelMessage(deleting.queue, deleting.message_id), f"$.deletes[{number}]"))
     blocks: list[bytes] = []
     sends: Sequence[SendsIn | PackedSendsIn] = params.sends
     for number, sending in enumerate(sends):
@@ -215,7 +235,7 @@ def _operation(params: AcksIn | NacksIn | ExtendsIn, claims: list[Claim]) -> Ack
 
 def _check_limits(steps: list[_Step]) -> None:
     if not steps:
-        raise invalid("$", "the transaction is empty", "Give acks, nacks, extends or sends.")
+        raise invalid("$", "the transaction is empty", "Give acks, nacks, extends, deletes or sends.")
     if len(steps) > TRANSACTION_STEPS_MAX:
         detail = f"{len(steps)} steps, at most {TRANSACTION_STEPS_MAX} are allowed"
         raise invalid("$", detail, "Combine the steps for the same queue.", TRANSACTION_STEPS_MAX)
@@ -223,7 +243,7 @@ def _check_limits(steps: list[_Step]) -> None:
     if messages > TRANSACTION_MESSAGES_MAX:
         detail = f"{messages} receipts and messages, at most {TRANSACTION_MESSAGES_MAX} are allowed"
         raise invalid("$", detail, "Split it into several transactions.", TRANSACTION_MESSAGES_MAX)
-    _check_cost([step.operation for step in steps if not isinstance(step.operation, Send)])
+    _check_cost([step.operation for step in steps if isinstance(step.operation, Ack | Nack | Extend)])
     noted = [step.operation for step in steps if isinstance(step.operation, Ack | Extend)]
     note_bytes = sum(len(note.encode()) for operation in noted for note in operation.notes.values())
     if note_bytes > TRANSACTION_NOTE_BYTES_MAX:
@@ -269,7 +289,7 @@ def _refused(refusal: Refused, steps: list[_Step]) -> Problem:
     problem = refused(refusal, step.place + BATCH_PLACE.removeprefix("$"))
     match refusal.code:
         case refusals.STALE_RECEIPT:
-            assert not isinstance(step.operation, Send)
+            assert isinstance(step.operation, Ack | Nack | Extend)
             claimed = step.operation.claims
             pairs = stale_pairs(claimed, Settled(refusal.stale))
             stale = sorted(step.positions[pair] for pair in pairs)
@@ -277,6 +297,8 @@ def _refused(refusal: Refused, steps: list[_Step]) -> Problem:
             more = f" and {len(fields) - 1} more" if len(fields) > 1 else ""
             problem.document["detail"] = f"{fields[0]}{more}: the receipt no longer holds the message."
             problem.document |= {"field": fields[0], "stale": fields}
+        case refusals.MESSAGE_NOT_FOUND | refusals.MESSAGE_LEASED | refusals.DUPLICATE_MESSAGE:
+            problem.document["field"] = step.place
         case refusals.QUEUE_NOT_FOUND | refusals.QUEUE_FULL:
             field = f"{step.place}.queue"
             queue = step.operation.queue

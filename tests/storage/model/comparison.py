@@ -58,7 +58,7 @@ from trimaran.storage.operations.registrations import Kind, ListRegistrations, R
 from trimaran.storage.operations.retries import FindRetries
 from trimaran.storage.operations.schedules import ListSchedules, ScheduleList
 from trimaran.storage.operations.send import Send, Sent, SentRun
-from trimaran.storage.operations.settle import Claim, Settled
+from trimaran.storage.operations.settle import Claim
 from trimaran.storage.operations.stuck import FindStuckMessages
 from trimaran.storage.operations.timers import RunTimers, TimersRun
 from trimaran.storage.operations.topics import (
@@ -581,7 +581,7 @@ class ModelComparison(RuleBasedStateMachine):
 def flat(outcome: Outcome) -> Outcome:
     """Return the outcome with one run per message, as the model reports it."""
     if isinstance(outcome, Committed):
-        return Committed([each for each in map(flat, outcome.outcomes) if isinstance(each, Sent | Settled)])
+        return Committed(list(map(flat, outcome.outcomes)))
     if isinstance(outcome, Published):
         routed = [Routed(each.subscription, each.queue, one_by_one(each.placed)) for each in outcome.routed]
         return msgspec.structs.replace(outcome, routed=routed)

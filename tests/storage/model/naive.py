@@ -312,16 +312,24 @@ class Naive:
         rest = list(bodies)
         for number, step in enumerate(operation.steps):
             mine = [rest.pop(0) for _ in range(step.count)] if isinstance(step, Send) else []
-            outcome = self.do(step, mine, Done())
+            outcome = Refused(refusals.MESSAGE_LEASED) if self.deletes_leased(step) else self.do(step, mine, Done())
+            if isinstance(outcome, Sent) and CancelMessage in map(type, operation.steps):
+                outcome = Refused(refusals.DUPLICATE_MESSAGE) if any(run.duplicate for run in outcome.runs) else outcome
             if isinstance(outcome, Settled) and outcome.stale:
                 outcome = Refused(refusals.STALE_RECEIPT, stale=outcome.stale)
             if isinstance(outcome, Refused):
                 self.queues, self.registrations.known, self.given_up = before, seen, given_up
                 self.links.pairs = pairs
                 return Refused(outcome.code, outcome.limit, outcome.position, number, outcome.detail, outcome.stale)
-            assert isinstance(outcome, Sent | Settled)
+            assert isinstance(outcome, Sent | Settled | Done)
             outcomes.append(outcome)
         return Committed(outcomes)
+
+    def deletes_leased(self, step: Operation) -> bool:
+        if not isinstance(step, CancelMessage) or step.queue not in self.queues:
+            return False
+        message = self.found(self.queues[step.queue], step.message_id)
+        return message is not None and bool(message.token)
 
     # --- queues ---
 

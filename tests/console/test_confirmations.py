@@ -1,0 +1,213 @@
+"""An action affects only what its confirmation showed, and the confirmation names everything that it affects."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask, receipts, send
+from tests.console.test_access import ADMIN, SECRET, SHOP, signed_in
+from tests.console.visitor import Visitor, links, visited
+
+pytestmark = pytest.mark.slow
+
+JOBS, PAGE = "/v1/queues/jobs", "/queues/jobs"
+LATER = {"delay_ms": 3_600_000}
+
+
+@pytest.fixture
+async def visitor():
+    async with visited() as found:
+        yield found
+
+
+async def fail(node, count, **nack):
+    await ask(node, "POST", f"{JOBS}/nack", {"receipts": await receipts(node, "jobs", count), **nack})
+
+
+async def states(node, queue="jobs"):
+    found = (await ask(node, "GET", f"/v1/queues/{queue}/messages"))["messages"]
+    return [(each["body"], each["state"]) for each in found]
+
+
+@pytest.mark.parametrize(
+    ("path", "do", "settings", "done", "left"),
+    [
+        (f"{PAGE}?state=dead", "delete-matching", {"attempts_max": 1}, "Deleted 1 message.", [("b", "dead")]),
+        (PAGE, "retry-now", {}, "Retried 1 message.", [("a", "ready"), ("b", "delayed")]),
+    ],
+)
+async def test_confirmation_by_filter_spares_messages_that_fail_later(visitor, path, do, settings, done, left):
+    node = visitor.node
+    await ask(node, "PUT", JOBS, settings)
+    await send(node, "jobs", "a", "b")
+    await fail(node, 1, **LATER)
+    page = await visitor.send(path, {"do": do})
+    assert "1 message?" in page.text
+    node.client.pass_time(10)
+    await fail(node, 1, **LATER)
+    assert done in (await visitor.send(path, page.form(earlier="0"))).text
+    node.client.pass_time(10)
+    assert await states(node) == left
+
+
+async def test_retry_all_now_offers_nothing_for_a_scheduled_message(visitor):
+    await ask(visitor.node, "POST", f"{JOBS}/messages", {"body": "a", **LATER})
+    page = await visitor.send(PAGE, {"do": "retry-now"})
+    assert "nothing to retry" in page.text
+    assert not any("last_id" in form for form in page.forms)
+
+
+async def test_selected_row_that_has_changed_is_skipped_and_reported(visitor):
+    await send(visitor.node, "jobs", "a", "b")
+    page = await visitor.send(PAGE, {"do": "delete", "m.1": "on", "m.2": "on"})
+    await receipts(visitor.node, "jobs", 1)
+    assert "Deleted 1 of 2 messages; 1 skipped" in (await visitor.send(PAGE, page.form(do="delete-confirmed"))).text
+    assert await states(visitor.node) == [("a", "leased")]
+
+
+@pytest.mark.parametrize(
+    ("path", "opener", "do"),
+    [
+        (f"{PAGE}/purge", None, "purge"),
+        (f"{PAGE}/delete", None, "delete"),
+        (f"{PAGE}/send", None, "send"),
+        (f"{PAGE}/messages/1", None, "cancel"),
+        ("/dead-letters/jobs", None, "start"),
+        (PAGE, {"do": "delete", "m.1": "on"}, "delete-confirmed"),
+        (PAGE, {"do": "delete-matching"}, "delete-matching-confirmed"),
+    ],
+)
+async def test_form_of_a_deleted_queue_does_not_act_on_its_successor(visitor, path, opener, do):
+    node = visitor.node
+
+    async def create():
+        await ask(node, "PUT", JOBS, {"attempts_max": 1})
+        await send(node, "jobs", "a")
+        await fail(node, 1)
+
+    await create()
+    page = await (visitor.get(path) if opener is None else visitor.send(path, opener))
+    await ask(node, "DELETE", JOBS)
+    node.client.pass_time(10)
+    await create()
+    refused = await visitor.send(path, page.form(do=do) | {"name": "jobs", "newer": "yes", "body": "b"})
+    assert (refused.status, "created again" in refused.text) == (409, True)
+    assert await states(node) == [("a", "dead")]
+
+
+async def test_queue_deletion_names_its_dependents_and_asks_again_for_more(visitor):
+    node = visitor.node
+    await ask(node, "PUT", "/v1/topics/events", {})
+    await ask(node, "PUT", "/v1/topics/events/subscriptions/all-events", {"queue": "jobs"})
+    await ask(node, "PUT", "/v1/schedules/nightly", {"queue": "jobs", "every_ms": 3_600_000, "message": {"body": "a"}})
+    await ask(node, "PUT", "/v1/queues/unrelated", {})
+    page = await visitor.get(f"{PAGE}/delete")
+    assert ["events / all-events" in page.text, "nightly" in page.text, "unrelated" in page.text] == [True, True, False]
+    assert [form["do"] for form in page.forms if "last_id" in form] == ["delete"]
+    await ask(node, "PUT", "/v1/queues/mails", {"attempts_max": 1, "dead_letter_queue": "jobs"})
+    again = await visitor.send(f"{PAGE}/delete", page.form(do="delete") | {"name": "jobs"})
+    assert (again.status, "mails" in again.text, (await ask(node, "GET", JOBS)).status) == (409, True, 200)
+    assert "Queue deleted" in (await visitor.send(f"{PAGE}/delete", again.form(do="delete"))).text
+
+
+async def test_queue_deletion_counts_the_queues_of_other_teams_and_confirms_for_them():
+    async with keyed_gateway() as node:
+        make_key(node, ADMIN, SECRET, "admin")
+        make_key(node, SHOP, SECRET, "manager", "jobs")
+        for name, settings in (("jobs", {}), ("payroll", {"attempts_max": 1, "dead_letter_queue": "jobs"})):
+            await ask(node, "PUT", f"/v1/queues/{name}", settings, Authorization=basic(ADMIN, SECRET))
+        visitor = Visitor(node, Cookie=await signed_in(Visitor(node), SHOP))
+        page = await visitor.get(f"{PAGE}/delete")
+        assert ("1 that your key may not see" in page.text, "payroll" in page.source) == (True, False)
+        assert "Queue deleted" in (await visitor.send(f"{PAGE}/delete", page.form(do="delete") | {"name": "jobs"})).text
+
+
+async def replace(visitor, queue, meanwhile=None, **typed):
+    form = (await visitor.get(f"/queues/{queue}/send?like=1")).form(do="send")
+    if meanwhile is not None:
+        await meanwhile()
+    return await visitor.send(f"/queues/{queue}/send", form | {"body": "a", "instead": "yes"} | typed)
+
+
+@pytest.mark.parametrize("holder", ["jobs", "dead"])
+async def test_replacement_is_no_duplicate_of_its_original(visitor, holder):
+    node = visitor.node
+    await ask(node, "PUT", "/v1/queues/dead", {})
+    moves = {"dead_letter_queue": "dead"} if holder == "dead" else {}
+    await ask(node, "PUT", JOBS, {"attempts_max": 1, "dedup_by": "content", **moves})
+    await send(node, "jobs", "a")
+    await fail(node, 1)
+    assert "Sent." in (await replace(visitor, holder, attributes='{"fixed": true}')).text
+    assert (await states(node), await states(node, "dead")) == ([("a", "ready")], [])
+    assert "fixed true" in (await visitor.get(f"{PAGE}/messages/2")).text
+
+
+@pytest.mark.parametrize(
+    ("request_", "body", "cause", "left"),
+    [
+        (("POST", f"{JOBS}/receive", {}), "new", "is processing the original", [("a", "leased"), ("b", "ready")]),
+        (("DELETE", f"{JOBS}/messages/1"), "new", "no longer in the queue", [("b", "ready")]),
+        (("GET", JOBS), "b", "duplicate", [("a", "ready"), ("b", "ready")]),
+    ],
+)
+async def test_replacement_that_is_refused_changes_nothing(visitor, request_, body, cause, left):
+    node = visitor.node
+    await ask(node, "PUT", JOBS, {"dedup_by": "content"})
+    await send(node, "jobs", "a", "b")
+    page = await replace(visitor, "jobs", lambda: ask(node, *request_), body=body)
+    assert (page.status, cause in page.text, await states(node)) == (
+        404 if request_[0] == "DELETE" else 409,
+        True,
+        left,
+    )
+
+
+async def test_send_delivers_now_or_after_the_default_delay(visitor):
+    await ask(visitor.node, "PUT", JOBS, LATER)
+    for delay in ("0", ""):
+        page = await visitor.get(f"{PAGE}/send")
+        assert f'<option value="{delay}"' in page.source
+        await visitor.send(f"{PAGE}/send", page.form(do="send") | {"body": "a", "delay_ms": delay})
+    assert await states(visitor.node) == [("a", "ready"), ("a", "delayed")]
+
+
+@pytest.mark.parametrize(("name", "kind"), [("mails.fifo", ""), ("mails", "yes")])
+async def test_fifo_queue_is_created_and_its_send_form_marks_the_refused_field(visitor, name, kind):
+    await visitor.send("/queues", {"queue": name, "fifo": kind})
+    assert (await ask(visitor.node, "GET", f"/v1/queues/{name}"))["settings"]["fifo"]
+
+    async def submit(query="", **typed):
+        form = (await visitor.get(f"/queues/{name}/send{query}")).form(do="send")
+        return await visitor.send(f"/queues/{name}/send", form | {"body": "a", "delay_ms": "0"} | typed)
+
+    assert (await submit()).invalid == ["group"]
+    assert "Sent." in (await submit(group="g", dedup_id="d")).text
+    assert (await submit(group="g", dedup_id="d")).invalid == ["dedup_id"]
+    assert (await submit("?like=1", group="", instead="yes")).invalid == ["group"]
+
+
+async def test_redrive_shows_its_result_alone_and_is_undone_once(visitor):
+    node, path = visitor.node, "/dead-letters/dead"
+    await ask(node, "PUT", "/v1/queues/dead", {})
+    await ask(node, "PUT", JOBS, {"attempts_max": 1, "dead_letter_queue": "dead"})
+    await send(node, "jobs", "a")
+    await fail(node, 1)
+    started = await visitor.send(path, (await visitor.get(path)).form(do="start"))
+    assert ("Redrive started" in started.text, 'id="redrive"' in started.source) == (True, False)
+    node.client.lead()
+    first, second = [(await visitor.get(path)).form(do="undo") for _ in range(2)]
+    await visitor.send(path, first)
+    node.client.lead()
+    assert not any(form.get("do") == "undo" for form in (await visitor.get(path)).forms)
+    refused = await visitor.send(path, second)
+    assert (refused.status, "already been undone" in refused.text) == (409, True)
+
+
+async def test_link_to_a_processed_message_explains_where_it_is(visitor):
+    await ask(visitor.node, "PUT", JOBS, {"history_ms": 0})
+    await send(visitor.node, "jobs", "a")
+    await ask(visitor.node, "POST", f"{JOBS}/ack", {"receipts": await receipts(visitor.node, "jobs", 1)})
+    page = await visitor.get(f"{PAGE}/messages/1")
+    assert (page.status, "no longer in the queue" in page.text, PAGE in links(page)) == (200, True, True)
+    assert (await visitor.get(f"{PAGE}/messages/2")).status == 404
