@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import heapq
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
+from itertools import islice, takewhile
 
 from trimaran.storage.base.key_index import APPENDED, KeyIndex
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, State
@@ -15,7 +17,7 @@ _INDEX = 1 << 47
 """The log index of the entry: later than any real one."""
 
 
-def rehearse(state: State, operation: Operation, block: bytes, now_ms: int) -> Outcome:
+def dry_run(state: State, operation: Operation, block: bytes, now_ms: int) -> Outcome:
     """Return the outcome that an operation would have now. `state` is only read."""
     entry = encode_entry(now_ms, [encode_item(0, 0, operation, block)])
     return apply(Overlay(state, entry), _INDEX, entry).applied[0].outcome
@@ -40,6 +42,8 @@ class Overlay(State):
         self._below = below
         self._entry = entry
         self._written: dict[bytes, bytes | None] = {}
+        self._present: list[bytes] = []
+        """The written keys that have a value, in order."""
         self._key_index = _IndexOverlay(below.key_index)
 
     @property
@@ -52,11 +56,15 @@ class Overlay(State):
     def put(self, key: bytes, value: bytes) -> None:
         if key.startswith(APPENDED) and self.get(key) is None:
             self._key_index.add([key])
+        if self._written.get(key) is None:
+            insort(self._present, key)
         self._written[key] = value
 
     def delete(self, key: bytes) -> None:
         if key.startswith(APPENDED) and self.get(key) is not None:
             self._key_index.count -= 1  # the slot may stay, because callers check each candidate
+        if self._written.get(key) is not None:
+            del self._present[bisect_left(self._present, key)]
         self._written[key] = None
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
@@ -66,7 +74,7 @@ class Overlay(State):
         found = self._below.floor(prefix, end)
         while found is not None and found[0] in self._written:
             found = self._before(prefix, found[0][len(prefix) :])
-        own = [record for record in self._own(prefix) if record[0] <= prefix + end]
+        own = list(islice(self._own(prefix, range(bisect_right(self._present, prefix + end))[::-1]), 1))
         return max([*own, found] if found else own, default=None)
 
     def _before(self, prefix: bytes, rest: bytes) -> tuple[bytes, bytes] | None:
@@ -80,11 +88,13 @@ class Overlay(State):
         )
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        own = sorted(record for record in self._own(prefix) if record[0] >= prefix + start)
+        own = self._own(prefix, range(bisect_left(self._present, prefix + start), len(self._present)))
         return heapq.merge(own, self._unchanged(prefix, start))
 
-    def _own(self, prefix: bytes) -> list[tuple[bytes, bytes]]:
-        return [(key, value) for key, value in self._written.items() if value is not None and key.startswith(prefix)]
+    def _own(self, prefix: bytes, positions: range) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the written records at these positions of `_present`, for as long as they have the prefix."""
+        for key in takewhile(lambda key: key.startswith(prefix), (self._present[at] for at in positions)):
+            yield key, self._written[key] or b""
 
     def _unchanged(self, prefix: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
         while (found := self._below.first(prefix, start)) is not None:

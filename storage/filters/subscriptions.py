@@ -152,8 +152,6 @@ class SubscriptionTable:
             budget.spend(_PATTERN_STEPS)
             if name in self._broken:
                 why = f"this node cannot compile its pattern or filter: {self._broken[name]}"
-            elif is_pending(subscription.pattern, subscription.queue):
-                why = "its endpoint has not confirmed the subscription"
             elif name not in routed:
                 why = f"the routing key {routing_key!r} does not fit the pattern {subscription.pattern!r}"
             elif filter_ is not None:

@@ -267,7 +267,7 @@ class Verdicts(msgspec.Struct, array_like=True, frozen=True, tag=42):
     messages: list[list[Verdict]]
 
 
-class RehearsedVerdicts(Verdicts, frozen=True, tag=342):
+class DryRunVerdicts(Verdicts, frozen=True, tag=342):
     """The verdicts of a dry run with `runs`, according to the real rule, and the refusal that the publish would get."""
 
     refusal: Refused | None = None
@@ -289,6 +289,6 @@ TopicOutcome = (
     | TopicList
     | SubscriptionList
     | Verdicts
-    | RehearsedVerdicts
+    | DryRunVerdicts
     | MessageRoutes
 )

@@ -23,13 +23,13 @@ from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.publish import Publish, Published, originals_of
 from trimaran.storage.operations.refusals import MALFORMED, ROUTES_NOT_FOUND, TOPIC_NOT_FOUND, Refused
 from trimaran.storage.operations.topics import (
+    DryRunVerdicts,
     GetRoutes,
     GetTopic,
     ListSubscriptions,
     ListTopics,
     MessageRoutes,
     PreviewPublish,
-    RehearsedVerdicts,
     SubscriptionInfo,
     SubscriptionList,
     TopicInfo,
@@ -39,10 +39,11 @@ from trimaran.storage.operations.topics import (
     Verdict,
     Verdicts,
 )
-from trimaran.storage.overlay import rehearse
+from trimaran.storage.overlay import dry_run
 from trimaran.storage.placement import listed
 from trimaran.storage.records import Placed, Routed, Topic
 from trimaran.storage.roles import TOPICS
+from trimaran.storage.subscription_queues import is_pending
 from trimaran.storage.work import topic_counts
 from trimaran.storage.work.backup import skipped_ids
 from trimaran.storage.work.used_ids import skipped_by_topic
@@ -149,18 +150,23 @@ def preview_publish(state: State, query: PreviewPublish, budget: Budget, now_ms:
         messages.append((yield from table.verdicts(sample.routing_key, part, budget)))
     if query.runs is None:
         return Verdicts([list(_assumed(verdicts, problems)) for verdicts in messages])
-    outcome = yield from _rehearse(state, query, table, budget, now_ms)
+    pending = {name for name, known in table.subscriptions.items() if is_pending(known.pattern, known.queue)}
+    why = "its endpoint has not confirmed the subscription"
+    messages = [
+        [_declined(each, why) if each.subscription in pending else each for each in found] for found in messages
+    ]
+    outcome = yield from _publish_in_overlay(state, query, table, budget, now_ms)
     if isinstance(outcome, Refused):
         whys = {name: problem or "the publish would be refused" for name, problem in problems.items()}
         refused = [
             [_declined(each, whys[each.subscription]) if each.takes else each for each in verdicts]
             for verdicts in messages
         ]
-        return RehearsedVerdicts(refused, outcome)
-    return RehearsedVerdicts([list(_actual(each, problems, outcome, at)) for at, each in enumerate(messages)])
+        return DryRunVerdicts(refused, outcome)
+    return DryRunVerdicts([list(_actual(each, problems, outcome, at)) for at, each in enumerate(messages)])
 
 
-def _rehearse(
+def _publish_in_overlay(
     state: State, query: PreviewPublish, table: SubscriptionTable, budget: Budget, now_ms: int
 ) -> Resumable[Published | Refused]:
     """Route the messages as the leader does, and run the rule of a publish without keeping its writes."""
@@ -170,7 +176,7 @@ def _rehearse(
         targets = yield from table.targets(publish, memoryview(block), budget)
     except MatchingTooLongError as error:
         return error.refusal
-    outcome = rehearse(state, msgspec.structs.replace(publish, targets=targets, version=table.version), block, now_ms)
+    outcome = dry_run(state, msgspec.structs.replace(publish, targets=targets, version=table.version), block, now_ms)
     assert isinstance(outcome, Published | Refused)
     return outcome
 

@@ -7,10 +7,17 @@ import random
 import pytest
 
 from tests.api.fake_client import gateway
+from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask
 from tests.console.visitor import visited
+from tests.storage.harness import at_level
+from tests.storage.push.harness import subscribe
+from tests.storage.shards.harness import Splittable
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import LEVEL_SERVED
+from trimaran.storage.operations.topics import PreviewPublish, Sample
 from trimaran.storage.overlay import Overlay
+from trimaran.storage.queries.answer import answer
 
 QUEUES = [
     {},
@@ -114,3 +121,38 @@ async def test_routing_test_page_shows_a_refusal_and_takes_arrays_and_groups() -
         await ask(node, "POST", "/v1/queues/small/messages", {"body": "x"})
         text = (await visitor.send("/topics/t", form)).text
         assert ("would be refused with status 507" in text, "would receive" in text) == (True, False)
+
+
+async def test_publish_dry_run_reports_a_stopped_subscription() -> None:
+    async with keyed_gateway() as node:
+        await ask(node, "PUT", "/v1/queues/a", {})
+        await ask(node, "PUT", "/v1/topics/t", {})
+        make_key(node, "TRIADMINADMINADMIN01", "secret", "admin")
+        make_key(node, "TRISHOPSHOPSHOPSHOP1", "secret", "manager")
+        admin, team = (
+            {"Authorization": basic(key, "secret")} for key in ("TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1")
+        )
+        assert (await node.http.put("/v1/topics/t/subscriptions/s", json={"queue": "a"}, headers=team)).ok
+        assert (await node.http.delete("/v1/keys/TRISHOPSHOPSHOPSHOP1", headers=admin)).ok
+        found = await (await node.http.post(f"{MESSAGES}?dry_run=true", json={"body": "x"}, headers=admin)).json()
+        real = await (await node.http.post(MESSAGES, json={"body": "x"}, headers=admin)).json()
+    assert found["messages"][0]["queues"] == real["messages"][0]["queues"] == []
+    assert found["messages"][0]["subscriptions"][0]["why"] == "it is stopped"
+
+
+def test_publish_dry_run_calls_an_unconfirmed_subscription_so() -> None:
+    shard = Splittable()
+    subscribe(shard, "news", confirms=False)
+    found, _ = answer(shard.store, PreviewPublish("news", [Sample("", b"x", b"")], []))
+    assert "not confirmed" in found.messages[0][0].why
+
+
+async def test_publish_dry_run_says_that_it_is_partial_during_an_upgrade() -> None:
+    async with visited() as visitor:
+        node = visitor.node
+        await ask(node, "PUT", "/v1/topics/t", {"fifo": True})
+        await ask(node, "PUT", "/v1/topics/t/subscriptions/s", {"queue": "jobs"})
+        at_level(node.client.store, LEVEL_SERVED)
+        found = await ask(node, "POST", f"{MESSAGES}?dry_run=true", {"body": "x", "group": "g"})
+        assert (found["partial"], found["messages"][0]["queues"]) == (True, ["jobs"])
+        assert "not checked until the upgrade" in (await visitor.get("/topics/t?try=yes&body=x")).text

@@ -1,4 +1,4 @@
-"""A page tells "there is none" from "you may not see it" and from "it is elsewhere"."""
+"""A page distinguishes "there is none" from "you may not see it" and from "it is elsewhere"."""
 
 from __future__ import annotations
 

@@ -97,3 +97,27 @@ async def test_sign_out_ends_the_session_on_every_node(tmp_path: Path) -> None:
         assert await statuses() == [200] * 3
         await http.post(f"{urls[0]}/sign-out", data={"once": "a"}, headers=cookie, allow_redirects=False)
         assert await statuses() == [303] * 3
+
+
+async def test_safe_to_stop_scrub_and_routing_test_agree_with_real_nodes(tmp_path: Path) -> None:
+    async with Cluster(tmp_path) as cluster, ClientSession() as http:
+        leader = await cluster.leader()
+
+        async def text(path: str) -> str:
+            async with http.get(f"{cluster.nodes[leader].url}/console{path}") as response:
+                return Page(response.status, response.headers, await response.text()).text
+
+        async def is_clean() -> bool:
+            await cluster.call(leader, "POST", "/v1/cluster/scrub")
+            shown = await text("/cluster")
+            return shown.count("no damage") == shown.count("safe to stop yes") == 3
+
+        await eventually(is_clean, "all nodes are scrubbed and may stop", 60)
+        await cluster.ok(leader, "PUT", "/v1/queues/jobs", {"messages_max": 1, "dedup_by": "content"})
+        await cluster.ok(leader, "PUT", "/v1/topics/t", {})
+        await cluster.ok(leader, "PUT", "/v1/topics/t/subscriptions/s", {"queue": "jobs"})
+        for _ in range(2):
+            assert "1 of 1 subscription" in await text("/topics/t?try=yes&body=a")
+        await cluster.ok(leader, "POST", "/v1/topics/t/messages", {"body": "a"})
+        assert "a duplicate in queue jobs" in await text("/topics/t?try=yes&body=a")
+        assert "refused with status 507" in await text("/topics/t?try=yes&body=b")

@@ -27,7 +27,7 @@ from trimaran.storage.filters.patterns import PatternError, split_routing_key
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.publish import Publish, originals_of
 from trimaran.storage.operations.refusals import MATCHING_TOO_LONG, SUBSCRIBED_QUEUE_MISSING, Refused
-from trimaran.storage.operations.topics import GetRoutes, PreviewPublish, RehearsedVerdicts, Sample
+from trimaran.storage.operations.topics import DryRunVerdicts, GetRoutes, PreviewPublish, Sample
 from trimaran.storage.options import Run
 from trimaran.storage.records import Routed
 from trimaran.storage.rights import Right
@@ -191,7 +191,7 @@ async def _preview(request: web.Request, preview: PreviewPublish, place: str) ->
     for verdicts in found.messages:
         subscriptions = [VerdictOut(each.subscription, each.queue, each.takes, each.why or UNSET) for each in verdicts]
         messages.append(DryRunMessageOut([each.queue for each in verdicts if each.takes], subscriptions))
-    if not isinstance(found, RehearsedVerdicts):
+    if not isinstance(found, DryRunVerdicts):
         return DryRunOut(True, messages, partial=True)
     if found.refusal is None:
         return DryRunOut(True, messages)
