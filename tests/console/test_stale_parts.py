@@ -42,10 +42,10 @@ async def test_relative_times_tick_outside_live_parts_in_the_nodes_format(chromi
 async def test_no_field_name_shadows_a_member_of_its_form_that_the_script_uses(chromium: Browser) -> None:
     folder = Path(console.__file__).parent
     templates = "".join(path.read_text() for path in folder.glob("*.html"))
-    names = set(re.findall(r"""(?:name=|\w\.\w+\()["'](\w+)["']""", templates))
+    names = set(re.findall(r"""(?:name=|forms\.\w+\(f, )["'](\w+)["']""", templates))
     members = set(
         re.findall(r"\b(?:part|node|fresh|other|child|old|each|form)\.(\w+)", (folder / "console.js").read_text())
     )
-    assert ("routing_key" in names, "elements" in members) == (True, True)
+    assert ("member" in names, "elements" in members) == (True, True)
     async with chromium.tab() as tab:
         assert await tab.run(f"{sorted(names & members)}.filter((name) => name in HTMLFormElement.prototype)") == []
