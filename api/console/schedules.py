@@ -34,9 +34,8 @@ async def show(visit: Visit) -> web.Response:
     found, after = await find_schedules(visit, name, start, SHOWN_MAX)
 
     def page(*starts: str) -> dict[str, str]:
-        *before, last = ("", *starts[-EARLIER_PAGES_MAX:])
-        query = {"name": name, "after": last, "earlier": " ".join(before).strip()}
-        return {key: value for key, value in query.items() if value}
+        query = {"name": name, "after": "".join(starts[-1:]), "earlier": " ".join(starts[-EARLIER_PAGES_MAX:-1])}
+        return {key: value for key, value in query.items() if value.strip()}
 
     return await visit.render(
         "schedules.html",

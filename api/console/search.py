@@ -13,7 +13,6 @@ from trimaran.api.console.search_inside import Inside, search_inside
 from trimaran.api.console.topics import find_topics
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.console.workflows import find_workflow
-from trimaran.api.gateway.context import CLIENT
 from trimaran.api.gateway.workers import Worker, group_by_worker
 from trimaran.api.http.problem import Problem
 from trimaran.api.native.overview.queue_table import visible_queues
@@ -53,7 +52,6 @@ async def show(visit: Visit) -> web.Response:
         if len(exact) == 1 and not messages:
             return visit.redirect(f"/console/{exact[0]}/{quote(text, safe='')}")
     inside = await search_inside(visit, text, params.get("after", "")) if is_deep else Inside()
-    nodes = visit.request.app[CLIENT].status().nodes if visit.may(Right.OBSERVE) else ()
     return await visit.render(
         "search.html",
         text=text,
@@ -64,7 +62,6 @@ async def show(visit: Visit) -> web.Response:
         schedules=schedules,
         workers=await _workers(visit, text) if is_deep else [],
         access_keys=await _access_keys(visit, text),
-        nodes=[node.name for node in nodes if node.name == text],
         inside=inside,
         is_deep=is_deep,
         shown_max=SHOWN_MAX,

@@ -1,4 +1,4 @@
-"""Workflows, consumers, audit records and the tutorial can be read and told apart."""
+"""Workflows, consumers, audit records and the tutorial are readable and distinguishable."""
 
 import json
 
@@ -13,7 +13,7 @@ from trimaran.storage.operations.receive import Receive
 ADMIN, KEY = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1"
 
 
-async def test_key_is_told_about_the_workflows_that_it_may_not_see():
+async def test_workflow_list_counts_those_that_the_key_may_not_see():
     async with keyed_gateway() as node:
         await start_failing(node)
         make_key(node, ADMIN, "secret", "admin")
@@ -73,7 +73,7 @@ async def test_audit_page_finds_words_in_any_order_and_shows_details_in_words():
         assert ("purge queue payroll" in text, "lease 5" in text) == (True, False)
 
 
-async def test_tasks_and_workflows_can_be_told_apart_on_a_phone(chromium):
+async def test_tasks_and_workflows_are_distinguishable_on_a_phone(chromium):
     prefix = "billing.tasks.invoices.monthly.statements."
     async with visited() as visitor, chromium.tab() as tab:
         body = json.dumps({"task": f"{prefix}send", "arguments": {}})
@@ -84,3 +84,18 @@ async def test_tasks_and_workflows_can_be_told_apart_on_a_phone(chromium):
             cell = f"{link}.closest('td')"
             assert await tab.run(f"{link}.getBoundingClientRect().right <= {cell}.getBoundingClientRect().right")
         assert await tab.run(f"{cell}.querySelector('time').checkVisibility()")
+
+
+async def test_note_of_a_key_is_apart_from_its_trust_on_a_phone(chromium):
+    headers = {"Authorization": basic(ADMIN, "secret")}
+    async with keyed_gateway() as node, chromium.tab() as tab:
+        make_key(node, ADMIN, "secret", "admin")
+        key = {"note": "Desk", "roles": ["viewer"], "trusts": [{"issuer": "corp", "claim": "groups", "value": "a"}]}
+        assert (await node.http.post("/v1/keys", json=key, headers=headers)).status == 201
+        await tab.command("Network.enable")
+        await tab.command("Network.setExtraHTTPHeaders", headers=headers)
+        await tab.go(f"http://127.0.0.1:{node.port}/console/access", width=390)
+        trust = "document.querySelector('[data-stacked] td.name div .quiet')"
+        await tab.run(f"note = new Range(); note.selectNode({trust}.closest('td').firstChild)")
+        gap = f"{trust}.getBoundingClientRect().left - note.getBoundingClientRect().right"
+        assert abs(await tab.run(gap)) > 2

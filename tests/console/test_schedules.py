@@ -33,7 +33,7 @@ async def test_filtered_pages_lead_back_and_pause_stays_on_its_page(monkeypatch)
 
 
 @pytest.mark.parametrize("history_ms", [0, 3_600_000])
-async def test_last_run_tells_what_became_of_its_message_and_no_link_is_broken(history_ms):
+async def test_last_run_shows_what_became_of_its_message_and_no_link_is_broken(history_ms):
     async with visited() as visitor:
         node = visitor.node
         await ask(node, "PUT", "/v1/queues/hello", {"history_ms": history_ms})
