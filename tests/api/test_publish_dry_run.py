@@ -155,4 +155,19 @@ async def test_publish_dry_run_says_that_it_is_partial_during_an_upgrade() -> No
         at_level(node.client.store, LEVEL_SERVED)
         found = await ask(node, "POST", f"{MESSAGES}?dry_run=true", {"body": "x", "group": "g"})
         assert (found["partial"], found["messages"][0]["queues"]) == (True, ["jobs"])
-        assert "not checked until the upgrade" in (await visitor.get("/topics/t?try=yes&body=x")).text
+        assert "not checked" in (await visitor.get("/topics/t?try=yes&body=x")).text
+
+
+@pytest.mark.parametrize(("role", "queues"), [("producer", []), ("monitor", ["jobs"])])
+async def test_publish_dry_run_reveals_a_duplicate_only_to_a_key_that_may_publish(role, queues) -> None:
+    async with keyed_gateway() as node:
+        await ask(node, "PUT", "/v1/queues/jobs", {"dedup_by": "content"})
+        await ask(node, "PUT", "/v1/topics/t", {})
+        await ask(node, "PUT", "/v1/topics/t/subscriptions/s", {"queue": "jobs"})
+        await ask(node, "POST", MESSAGES, {"body": "pin 4711"})
+        make_key(node, "TRIADMINADMINADMIN01", "secret", "admin")
+        make_key(node, "TRICURIOUSCURIOUS001", "secret", role)
+        headers = {"Authorization": basic("TRICURIOUSCURIOUS001", "secret")}
+        async with node.http.post(f"{MESSAGES}?dry_run=true", json={"body": "pin 4711"}, headers=headers) as response:
+            found = await response.json()
+        assert (found["messages"][0]["queues"], "partial" in found) == (queues, role == "monitor")

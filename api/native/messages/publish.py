@@ -10,6 +10,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn, encode_message
 from trimaran.api.gateway.message_options import read_runs
 from trimaran.api.gateway.submit import ENVELOPE_BYTES, Submit, query, submit
@@ -30,7 +31,8 @@ from trimaran.storage.operations.refusals import MATCHING_TOO_LONG, SUBSCRIBED_Q
 from trimaran.storage.operations.topics import DryRunVerdicts, GetRoutes, PreviewPublish, Sample
 from trimaran.storage.options import Run
 from trimaran.storage.records import Routed
-from trimaran.storage.rights import Right
+from trimaran.storage.rights import Need, Right
+from trimaran.storage.roles import TOPICS
 
 DRY_RUN_MESSAGES_MAX = 10
 """Maximum number of messages in a dry run. The response explains every pair of message and subscription."""
@@ -128,7 +130,8 @@ class DryRunOut(msgspec.Struct):
     messages: list[DryRunMessageOut]
     refusal: DryRunRefusalOut | UnsetType = UNSET
     partial: (
-        Annotated[bool, describe("True during an upgrade: limits and duplicates were not checked.")] | UnsetType
+        Annotated[bool, describe("Limits and duplicates were not checked. That needs level 13 and the right to send.")]
+        | UnsetType
     ) = UNSET
 
 
@@ -144,7 +147,10 @@ async def publish_messages(request: web.Request) -> web.Response:
         return respond(request, await publish(partial(submit, request), topic, params, trace_of(request.headers)), 201)
     place, keys, encoded, runs = _encode(params, trace_of(request.headers))
     samples = [Sample(key, *each) for key, each in zip(keys, encoded, strict=True)]
-    return respond(request, await _preview(request, PreviewPublish(topic, samples, runs), place))
+    # Whether a message is a duplicate tells what the queues hold. Only a real publish would reveal that.
+    may_publish = request[GRANT].allows(Need(Right.SEND, topic, TOPICS))
+    preview = PreviewPublish(topic, samples, runs if may_publish else None)
+    return respond(request, await _preview(request, preview, place))
 
 
 def _encode(
