@@ -168,6 +168,9 @@ BACKLOG_LIMITS_LEVEL = 13
 BALANCES_LEVEL = 13
 """A queue counts its moves (`storage.work.ledgers`), and a topic its unrouted messages and duplicates."""
 
+CONDITIONAL_CHANGES_LEVEL = 13
+"""A change of a message can require its current priority and due time (`storage.rules.messages`)."""
+
 AUDIT_FILES_LEVEL = 13
 """A replica that supports this level lets gateways read and copy its audit files (`cluster.client.audit_files`)."""
 DRY_RUNS_LEVEL = 13

@@ -217,6 +217,7 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     ),
     refusals.MESSAGE_NOT_FOUND: lambda _: invalid("The message does not exist."),
     refusals.DUPLICATE_MESSAGE: lambda _: invalid("The message is a duplicate."),
+    refusals.MESSAGE_CHANGED: lambda _: invalid("The message has changed."),
     refusals.MESSAGE_LEASED: lambda _: invalid("The message is in flight."),
     refusals.STALE_RECEIPT: lambda _: invalid("The receipt handle has expired."),
     refusals.REDRIVE_NOT_FOUND: lambda _: sqs("ResourceNotFoundException", "Task does not exist."),

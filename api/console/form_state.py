@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from trimaran.api.console.display.form_errors import explain, field_of
+from trimaran.api.console.edits import Edits
 from trimaran.api.http.problem import Problem
 
 
@@ -53,6 +54,7 @@ class Form:
     is_compact: bool
     once: str
     refusal: Refusal | None
+    edits: Edits
     labels: dict[str, str] = field(default_factory=dict)
     """The label of each field that has been rendered."""
 
@@ -72,15 +74,19 @@ class Form:
                 found = {name: typed.get(name, value) for name, value in found.items()}
             if problem.status == 503:  # the request may have taken effect, so the next one must be its repetition
                 once = typed.get("once", once)
+        found |= {f"was.{name}": text for name, text in self.edits.current.items()}
         return {"form": self.name, "once": once, **found} if self.method == "post" else found
 
     def field(self, name: str, label: str, value: object, *, is_box: bool = False) -> Field:
         """Record a field whose initial value is `value`, and return what it shows."""
         self.labels[name] = label
         text = "" if value is None else str(value)
+        if name in self.edits.current:
+            text = self.edits.text(name)
+        elif self.refusal is not None:
+            text = self.refusal.typed.get(name, "" if is_box else text)  # browsers do not submit an unticked box
         if self.refusal is None:
             return Field(name, text, is_invalid=False, is_in_refused_form=False)
-        text = self.refusal.typed.get(name, "" if is_box else text)  # browsers do not submit an unticked box
         is_invalid = name == self.page.invalid
         if is_invalid or text:
             self.page.reveals += 1
@@ -102,10 +108,11 @@ class PageForms:
         self.reveals = 0
         """Counts the rendered parts that the user must see. A fold opens if its content raises this number."""
 
-    def open(self, name: str, method: str, is_compact: bool) -> Form:
+    def open(self, name: str, method: str, is_compact: bool, edits: Edits | None) -> Form:
         """Start the page's next form."""
         position = len(self._forms)
-        form = Form(self, name, method, is_compact, f"{self._key}-{position}", self._refusals.get(position))
+        once = f"{self._key}-{position}"
+        form = Form(self, name, method, is_compact, once, self._refusals.get(position), edits or Edits({}))
         self._forms.append(form)
         self.reveals += form.is_refused
         return form
@@ -124,14 +131,15 @@ class PageForms:
             for position, form in enumerate(self._forms)
             if form.method == method.lower()
             and typed.get("form", form.name) == form.name
-            and not form.labels.keys().isdisjoint(typed)
+            and (form.edits.conflicts or not form.labels.keys().isdisjoint(typed))
         ]
         if not candidates:
             raise FormNotFoundError
         position = max(candidates, key=likelihood)
         form = self._forms[position]
         self._forms, self._refusals = [], {position: refusal}
-        self.invalid = _invalid_field(form, refusal)
+        problem = form.edits.reword(problem)
+        self.invalid = _invalid_field(form, Refusal(problem, typed))
         self.has_compact_error = form.is_compact
         title = f"{problem.document['title']}." if problem.status == 503 else ""
         sentences = (title, *explain(problem, form.labels.get(self.invalid, "")))
@@ -148,6 +156,6 @@ def _invalid_field(form: Form, refusal: Refusal) -> str:
     if refusal.problem.status == 413:
         return max(form.labels, key=lambda name: len(refusal.typed.get(name, "")))
     # The API may know a form's only field under another name.
-    if named and named not in refusal.typed and len(form.labels) == 1:
+    if refusal.problem.status == 400 and named and named not in refusal.typed and len(form.labels) == 1:
         return next(iter(form.labels))
     return ""

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from urllib.parse import quote
 
 from aiohttp import web
 
+from trimaran.api.console.display.formatting import visible
+from trimaran.api.console.edits import Edits
 from trimaran.api.console.key_fields import (
     description_of,
     read_grant_line,
     read_lines,
     rewording_pattern_errors,
 )
+from trimaran.api.console.key_merges import grants_text, merge_grants, merge_trusts
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.input.grants import join_grants, read_trust, split_grants, trust_text
 from trimaran.api.responses import EditedKeyOut, KeyOut
@@ -22,34 +26,48 @@ async def show(visit: Visit) -> web.Response:
     shown = await visit.get_from_leader(_path(visit), returns=KeyOut)
     if shown is None:
         return await visit.render("keys.html", keys=None)
-    return await visit.render(
-        "key.html", shown=shown, trust_text=trust_text, words=description_of(shown), is_saved=False
-    )
+    return await _render(visit, shown, _edits(shown, visit.form))
 
 
 async def edit(visit: Visit) -> web.Response:
-    """Save the edited access key, unless another user has changed the key since the form was shown."""
-    form = visit.form
+    """Save the edited fields of the access key."""
     old = await visit.call("GET", _path(visit), returns=KeyOut)
-    # The form shows each of the key's trusts as one line of text. If the user has not changed a line, reuse the stored
-    # trust instead of parsing the line. A trust that was created through the API may contain a claim that would be
+    changes = _edits(old, visit.form).changes()
+    if not changes:
+        return visit.redirect(visit.request.path, "unchanged")
+    # An unchanged line stands for the stored trust. One that was created through the API may have a claim that would be
     # parsed differently after being formatted as text.
-    known = {trust_text(trust): trust for trust in old["trusts"]}
-    revision = form.get("revision", "")[:15]
-    grants = join_grants(split_grants(read_lines(form, "grants", read_grant_line)))
-    params = {
-        "grants": grants,
-        "trusts": read_lines(form, "trusts", lambda line: known.get(line) or read_trust(line)),
-        "note": form.get("note", ""),
-        "revision": int(revision) if revision.isdecimal() else revision,
-    }
+    known = {_line(trust_text(trust)): trust for trust in old["trusts"]}
+    grants = join_grants(split_grants(read_lines(changes, "grants", read_grant_line)))
+    trusts = read_lines(changes, "trusts", lambda line: known.get(line) or read_trust(line))
+    values = {"grants": grants, "trusts": trusts, "note": changes.get("note")}
+    params = {name: values[name] for name in changes} | {"revision": old["revision"]}
     with rewording_pattern_errors(grants, "grants"):
-        edited = await visit.call("PATCH", _path(visit), params, returns=EditedKeyOut)
+        edited = await visit.call("PATCH", _path(visit), params, returns=EditedKeyOut, part=str(old["revision"]))
     if edited["warnings"]:
-        words = description_of(edited)
-        words["warnings"] += edited["warnings"]
-        return await visit.render("key.html", shown=edited, trust_text=trust_text, words=words, is_saved=True)
-    return visit.redirect(f"/console/access/{old['id']}", "key-saved")
+        return await _render(visit, edited, _edits(edited, {}), edited["warnings"])
+    return visit.redirect(visit.request.path, "key-saved")
+
+
+def _edits(key: KeyOut, form: dict[str, str]) -> Edits:
+    current = {
+        "grants": grants_text(split_grants(key["grants"])),
+        "trusts": "\n".join(_line(trust_text(trust)) for trust in key["trusts"]),
+        "note": _line(key["note"]),
+    }
+    return Edits(current, form, merges={"grants": merge_grants, "trusts": merge_trusts})
+
+
+def _line(text: str) -> str:
+    """Escape the characters that would be invisible in a field, or that a browser would not submit unchanged."""
+    return str(visible(text)).replace("\n", "\\n")
+
+
+async def _render(visit: Visit, key: KeyOut, edits: Edits, warnings: Sequence[str] = ()) -> web.Response:
+    """Render the page. `warnings` are those of an edit that has just been saved."""
+    words = description_of(key)
+    words["warnings"] += warnings
+    return await visit.render("key.html", shown=key, edits=edits, words=words, is_saved=bool(warnings))
 
 
 def _path(visit: Visit) -> str:

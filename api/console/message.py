@@ -10,11 +10,11 @@ from urllib.parse import quote
 import msgspec
 from aiohttp import web
 
+from trimaran.api.console import message_edits
 from trimaran.api.console.consumers import release
 from trimaran.api.console.display.bodies import format_body
 from trimaran.api.console.display.folding import fold_events
 from trimaran.api.console.display.formatting import clock, error_block, error_line, milliseconds, sentence, span
-from trimaran.api.console.forms import read_number
 from trimaran.api.console.preview import read_queue, require_same_queue
 from trimaran.api.console.redrive import reason_link
 from trimaran.api.console.selection import is_dead_letter, why_no_retry
@@ -141,6 +141,7 @@ async def show(visit: Visit) -> web.Response:
         timeline=fold_events(timeline),
         forgotten=history["forgotten"],
         delays=DELAYS,
+        edits=None if message is None else message_edits.edits_of(visit, message),
         body=None if message is None else format_body(message["body"], visit.request.query.get("as", "")),
         properties=[] if message is None else _properties(message, queue),
     )
@@ -293,18 +294,10 @@ async def post(visit: Visit) -> web.Response:
     message_id = visit.path_params["message_id"]
     form = visit.form
     path = path_of(queue, "messages", message_id)
-    here = visit.request.path
     await require_same_queue(visit)
     match form.get("do"):
-        case "now":
-            await visit.call("PATCH", path, {"delay_ms": 0})
-            return visit.redirect(here, "now")
-        case "later":
-            await visit.call("PATCH", path, {"delay_ms": read_number(form, "delay")})
-            return visit.redirect(here, "later")
-        case "priority":
-            await visit.call("PATCH", path, {"priority": read_number(form, "priority")})
-            return visit.redirect(here, "changed")
+        case "now" | "later" | "priority":
+            return await message_edits.change(visit)
         case "retry":
             retried = await visit.call("POST", f"{path}/retry", returns=RetriedOut)
             return visit.redirect(

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from aiohttp import web
 
 from trimaran.api.console.display.setting_fields import text_of
+from trimaran.api.console.edits import Edits
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
@@ -12,6 +15,7 @@ from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, SETTINGS, too_larg
 from trimaran.api.input.headers import parse_headers
 from trimaran.api.input.text import nonblank_lines
 from trimaran.api.native.push_formats import PushTrialIn
+from trimaran.api.push.endpoints import MASK
 from trimaran.api.responses import PushTargetOut, PushTrialOut, QueueOut
 from trimaran.common.durations import parse_duration_ms
 from trimaran.storage.limits import PUSH_CONCURRENCY_MAX, PUSH_TIMEOUT_MS_MAX, PUSH_TIMEOUT_MS_MIN
@@ -31,7 +35,7 @@ _DEFAULTS = PushSettings(b"")
 
 async def show(visit: Visit) -> web.Response:
     """Show the target, or a form that creates one."""
-    return await _render(visit, await _find(visit))
+    return await _render(visit, await _find(visit), form=visit.form)
 
 
 async def post(visit: Visit) -> web.Response:
@@ -43,7 +47,7 @@ async def post(visit: Visit) -> web.Response:
     form = visit.form
     match form.get("do"):
         case "save":
-            target = await visit.call("PUT", path, _changes(form), returns=PushTargetOut)
+            target = await _save(visit, path)
             return await _render(visit, target) if "secret" in target else visit.redirect(here, "push-saved")
         case "rotate":
             params = {"overlap_ms": read_number(form, "overlap_ms")}
@@ -62,16 +66,39 @@ async def post(visit: Visit) -> web.Response:
     raise invalid("do", "unknown action", "Use one of the page's buttons.")
 
 
-def _changes(form: dict[str, str]) -> dict[str, object]:
-    """Return only the edited fields, which keeps a masked password and other users' changes. Raises `Problem`."""
-    changes: dict[str, object] = {}
-    for name in ("url", "format", "concurrency", "timeout_ms", "headers"):
-        if (text := form.get(name, "").strip()) != form.get(f"was.{name}", ""):
-            try:
-                changes[name] = read_number(form, name) if name == "concurrency" else _parse(name, text)
-            except ValueError as error:
-                raise invalid(name, str(error), "Correct the value.") from None
-    return {"headers": {}} | changes if form.get("no_headers") else changes
+async def _save(visit: Visit, path: str) -> PushTargetOut:
+    """Save only the edited fields, which also keeps a masked password. Raises `Problem`."""
+    # A form that creates a target never changes an existing one.
+    target = None if visit.form.get("was.revision") == "0" else await _find(visit)
+    changes = _edits(target, visit.form).changes()
+    revision = target["revision"] if target else 0
+    params: dict[str, object] = {"headers": {}} if changes.pop("no_headers", "") else {}
+    for name, text in changes.items():
+        try:
+            params[name] = read_number(changes, name) if name == "concurrency" else _parse(name, text.strip())
+        except ValueError as error:
+            raise invalid(name, str(error), "Correct the value.") from None
+    return await visit.call("PUT", path, params | {"revision": revision}, returns=PushTargetOut, part=str(revision))
+
+
+def _edits(target: PushTargetOut | None, form: Mapping[str, str]) -> Edits:
+    current = {
+        "url": (target["url"] or "") if target else "",
+        "concurrency": str(target["concurrency"] if target else _DEFAULTS.concurrency),
+        "timeout_ms": text_of("timeout_ms", target["timeout_ms"] if target else _DEFAULTS.timeout_ms),
+        "format": target["format"] if target else _DEFAULTS.format,
+        "headers": "",
+        "no_headers": "",
+        "revision": str(target["revision"] if target else 0),
+    }
+    # The API reveals neither the headers' values nor the URL's password, so any new revision may have changed them.
+    masked = {}
+    if target and form.get("was.revision", current["revision"]) != current["revision"]:
+        if target["header_names"]:
+            masked = dict.fromkeys(("headers", "no_headers"), f"{', '.join(target['header_names'])} (values hidden)")
+        if MASK in current["url"]:
+            masked["url"] = current["url"]
+    return Edits(current, form, masked=masked)
 
 
 def _parse(name: str, text: str) -> object:
@@ -93,18 +120,18 @@ async def _find(visit: Visit) -> PushTargetOut | None:
     return None
 
 
-async def _render(visit: Visit, target: PushTargetOut | None, *, trial: PushTrialOut | None = None) -> web.Response:
-    displayed = {
-        "url": (target["url"] or "") if target else "",
-        "format": target["format"] if target else _DEFAULTS.format,
-        "concurrency": str(target["concurrency"] if target else _DEFAULTS.concurrency),
-        "timeout_ms": text_of("timeout_ms", target["timeout_ms"] if target else _DEFAULTS.timeout_ms),
-    }
+async def _render(
+    visit: Visit,
+    target: PushTargetOut | None,
+    *,
+    form: Mapping[str, str] = {},
+    trial: PushTrialOut | None = None,
+) -> web.Response:
     return await visit.render(
         "push.html",
         queue=await visit.get(path_of(visit.path_params["queue"]), returns=QueueOut),
         target=target,
-        displayed=displayed,
+        edits=_edits(target, form),
         trial_body=visit.form.get("body", PushTrialIn().body),
         trial=trial,
         is_off=not visit.request.app[SETTINGS].push_allow,

@@ -1,8 +1,4 @@
-"""The queue settings page: edit settings after reviewing a diff.
-
-The form submits each setting twice: the new value, and under `was.` the value that was displayed. This allows saving
-only the edited settings, and detecting that another user changed one of them in the meantime.
-"""
+"""The queue settings page: edit settings after reviewing a diff."""
 
 from __future__ import annotations
 
@@ -13,16 +9,15 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.console.display import setting_fields as fields
+from trimaran.api.console.edits import Edits
 from trimaran.api.console.forms import require_encodable
 from trimaran.api.console.visit import Page, Visit, path_of
-from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large
 from trimaran.api.native.queues import check_settings
 from trimaran.api.responses import LossOut, QueueOut, QueuePutOut
 from trimaran.storage.settings import DEFAULTS, QueueSettings
 from trimaran.storage.subscription_queues import is_subscription_queue
 
-_CHANGED = "settings-changed"
 _NOT_FOR_FIFO = ("overflow", "ageing_ms")
 
 
@@ -38,26 +33,19 @@ async def show(visit: Visit) -> web.Response:
     """Show all settings as a form. If the user has come back from the review page, keep their edits."""
     queue = await visit.get(path_of(visit.path_params["queue"]), returns=QueueOut)
     current = _texts(queue["settings"])
-    typed = current if _is_too_large(visit.form) else current | _edited(visit.form)
-    for name in fields.PART_LABELS:
-        typed |= fields.part_texts(name, typed[name])
     return await visit.render(
         "settings.html",
         queue=queue,
         current=current,
-        typed=typed,
+        edits=Edits(fields.field_texts(current), visit.form),
         defaults=_texts(DEFAULTS),
         meanings=fields.MEANINGS,
         groups=fields.GROUPS,
         part_labels=fields.PART_LABELS,
-        choices=fields.CHOICES,
+        choices=fields.CHOICE_TEXTS,
         placeholders=fields.placeholders(),
         locked=_locked(visit, queue["settings"]),
     )
-
-
-def _is_too_large(form: dict[str, str]) -> bool:
-    return sum(map(len, form.values())) > REQUEST_BODY_BYTES_MAX
 
 
 def _locked(visit: Visit, settings: dict[str, Any]) -> dict[str, str]:
@@ -75,12 +63,16 @@ async def post(visit: Visit) -> web.Response:
     """Review the changes, return to the form, or save."""
     name = visit.path_params["queue"]
     do = visit.form.get("do")
-    if _is_too_large(visit.form):
+    if sum(map(len, visit.form.values())) > REQUEST_BODY_BYTES_MAX:
         raise too_large(REQUEST_BODY_BYTES_MAX)
     if do == "edit":
         return await show(visit)
     queue = await visit.get(path_of(name), returns=QueueOut)
-    differences = _differences(queue, fields.join_parts(visit.form))
+    edits = Edits(fields.field_texts(_texts(queue["settings"])), visit.form)
+    changes = edits.changes()
+    # Saving starts from the reviewed values, so that a repeated form makes the same request.
+    before, changes = (edits.seen, edits.edited) if do == "save" else (dict(edits.current), changes)
+    differences = _differences(queue, before, changes)
     new = {each.name: fields.value_of(each.name, each.new) for each in differences}
     loss = ""
     # A form is `unreviewed` if its page showed no loss, as with the Undo button. If saving it would drop messages, show
@@ -88,8 +80,18 @@ async def post(visit: Visit) -> web.Response:
     if do != "save" or "unreviewed" in visit.form:
         loss = (await visit.call("POST", path_of(name, "loss", "check"), new, returns=LossOut))["description"]
     saved = await _save(visit, name, differences, new) if do == "save" and not loss else None
+    if saved:
+        carried = _carried_fields([Difference(each.name, each.new, each.old) for each in differences])
+    else:
+        carried = _carried_fields(differences)
     return await visit.render(
-        "settings_diff.html", queue=queue, differences=differences, meanings=fields.MEANINGS, saved=saved, loss=loss
+        "settings_diff.html",
+        queue=queue,
+        differences=differences,
+        carried=carried,
+        meanings=fields.MEANINGS,
+        saved=saved,
+        loss=loss,
     )
 
 
@@ -97,26 +99,28 @@ async def _save(visit: Visit, name: str, differences: list[Difference], new: dic
     """Set the new values if the old ones are still current, in one atomic step. Raises `Problem`."""
     old = {each.name: fields.value_of(each.name, each.old) for each in differences}
     path = path_of(name) + ("" if "unreviewed" in visit.form else "?confirm=true")
-    try:
-        return await visit.call("PATCH", path, new | {"instead_of": old}, returns=QueuePutOut)
-    except Problem as problem:
-        if problem.slug == _CHANGED:
-            raise _changed(f"Another user changed {' or '.join(old) or 'the settings'} in the meantime.") from None
-        raise
+    return await visit.call("PATCH", path, new | {"instead_of": old}, returns=QueuePutOut)
 
 
-def _changed(detail: str) -> Problem:
-    remedy = "Nothing was saved. Review your changes again."
-    return Problem(409, _CHANGED, "The settings have changed", detail, remedy=remedy)
+def _carried_fields(differences: list[Difference]) -> dict[str, str]:
+    """Return the hidden fields with which the review page submits `differences` as edits of the form."""
+    carried: dict[str, str] = {}
+    for name, old, new in differences:
+        before, after = fields.field_texts({name: old}), fields.field_texts({name: new})
+        for field, text in after.items():
+            if text != before[field]:
+                carried |= {f"was.{field}": before[field], field: text}
+    return carried
 
 
-def _edited(form: dict[str, str]) -> dict[str, str]:
-    return {name: form[name] for name in DEFAULTS if name in form and form[name] != form.get(f"was.{name}")}
-
-
-def _differences(queue: QueueOut, form: dict[str, str]) -> list[Difference]:
-    """Return the form's changes. Raises `Problem` if a value is invalid, or another user has changed it."""
-    wanted = {name: fields.value_of(name, text) for name, text in _edited(form).items()}
+def _differences(queue: QueueOut, before: dict[str, str], changes: dict[str, str]) -> list[Difference]:
+    """Return the settings that differ if `changes` replace the fields in `before`. Raises `Problem`."""
+    names = dict.fromkeys(field.partition(".")[0] for field in changes)
+    old = {name: fields.setting_text(name, before, was_set=True) for name in names}
+    wanted = {
+        name: fields.value_of(name, fields.setting_text(name, before | changes, was_set=bool(old[name])))
+        for name in names
+    }
     for name, value in wanted.items():
         if isinstance(value, dict):
             require_encodable(name, value)
@@ -124,15 +128,8 @@ def _differences(queue: QueueOut, form: dict[str, str]) -> list[Difference]:
     if (problem := fields.range_problem(settings)) is not None:
         raise problem
     check_settings(queue["queue"], settings, msgspec.convert(queue["settings"], QueueSettings))
-    current = _texts(queue["settings"])
     new = _texts(msgspec.to_builtins(msgspec.structs.asdict(settings)))
-    differences = [Difference(name, form.get(f"was.{name}", ""), new[name]) for name in wanted]
-    for each in differences:
-        # If the form was submitted twice, the setting already has the new value, which is no conflict.
-        if current[each.name] not in (each.old, each.new):
-            theirs = fields.in_words(each.name, current[each.name])
-            raise _changed(f"Another user set {each.name} to {theirs} in the meantime.")
-    return [each for each in differences if each.old != each.new]
+    return [Difference(name, old[name], new[name]) for name in names if old[name] != new[name]]
 
 
 def _texts(settings: dict[str, Any]) -> dict[str, str]:

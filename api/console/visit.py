@@ -219,6 +219,7 @@ CONFIRMATIONS = {
     "now": "The message is ready for delivery.",
     "later": "Message delayed.",
     "changed": "Message updated.",
+    "unchanged": "There was nothing to change.",
     "cancelled": "Message deleted.",
     "released": "Message released. Restart its former holder, which may still run, and may receive it again.",
     "sent": "Sent. This is the new message.",

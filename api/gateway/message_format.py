@@ -106,11 +106,21 @@ class PackedMessageIn(OptionsIn):
     attribute_types: dict[str, str] | UnsetType = UNSET
 
 
+class ExpectedMessage(RequestBody):
+    """The values that a message must have. `due` is null for a message that is not delayed."""
+
+    priority: Priority | UnsetType = UNSET
+    due: Time | UnsetType | None = UNSET
+
+
 class _Change(RequestBody):
     delay_ms: Delay | UnsetType = UNSET
     at: Time | UnsetType = UNSET
     ttl_ms: Annotated[int, msgspec.Meta(ge=0, le=HOLD_MS_MAX)] | UnsetType = UNSET
     priority: Priority | UnsetType = UNSET
+    instead_of: Annotated[ExpectedMessage, describe("Fail unless the message has these values now.")] | UnsetType = (
+        UNSET
+    )
 
 
 class ChangeIn(_Change):
@@ -122,8 +132,10 @@ class ChangeIn(_Change):
     attribute_types: AttributeTypes | UnsetType = UNSET
 
     def members(self) -> int:
-        """Count the given fields, the attributes and their types."""
+        """Count the given fields, the expected values, the attributes and their types."""
         given = [value for name in self.__struct_fields__ if (value := getattr(self, name)) is not UNSET]
+        if self.instead_of is not UNSET:
+            given += [value for value in msgspec.structs.astuple(self.instead_of) if value is not UNSET]
         return len(given) + sum([len(value) for value in given if isinstance(value, dict)])
 
 

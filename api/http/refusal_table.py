@@ -72,7 +72,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.WORKFLOW_CANCELLED: (409, "The step's workflow was cancelled", "Ack it without running it."),
     refusals.WORKFLOW_HAS_NO_RESULT: (409, "The workflow has not succeeded", "GET the workflow for its status."),
     refusals.PUSH_TARGET_NOT_FOUND: (404, "The queue has no push target", "Set one with PUT /v1/queues/{queue}/push."),
-    refusals.PUSH_TARGET_CHANGED: (409, "Other requests keep changing the push target", "Retry the request."),
+    refusals.PUSH_TARGET_CHANGED: (409, "Another request has changed the push target", "GET it, and try again."),
     refusals.MANAGED_BY_SNS: (
         409,
         "This belongs to the SNS subscription of an HTTP endpoint",
@@ -147,6 +147,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "A new message is a duplicate, so nothing was sent or deleted",
         "Give it another dedup id, or wait until the queue's dedup window has passed.",
     ),
+    refusals.MESSAGE_CHANGED: (409, "The message has changed since you read it", "GET the message, and try again."),
     refusals.MESSAGE_LEASED: (
         409,
         "The message is leased",

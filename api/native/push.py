@@ -24,6 +24,7 @@ from trimaran.api.native.problems.interruptions import stopped_resources
 from trimaran.api.native.push_formats import (
     PushTargetIn,
     PushTargetOut,
+    PushTargetPutIn,
     PushTargetsOut,
     PushTrialIn,
     PushTrialOut,
@@ -56,8 +57,9 @@ TRIAL_TIMEOUT_MS_MAX = 15_000
 
 async def put_push_target(request: web.Request) -> web.Response:
     """Create or change a queue's push target, and make it active. The secret of a new target is returned only here."""
-    params = await read_target(request)
-    given = {name: value for name in params.__struct_fields__ if (value := getattr(params, name)) is not UNSET}
+    params = await read(request, PushTargetPutIn)
+    await check_target(request, params)
+    given = {name: value for name in PushTargetIn.__struct_fields__ if (value := getattr(params, name)) is not UNSET}
     limits = {name: given.pop(name) for name in ("timeout_ms", "concurrency", "format") if name in given}
     generated = new_secret()
 
@@ -73,7 +75,7 @@ async def put_push_target(request: web.Request) -> web.Response:
             endpoint = replace(endpoint, old_secrets=[])
         return endpoint, replace(target.settings if target else PushSettings(b""), **limits)
 
-    put = await _change(request, edit, keeps_health=False)
+    put = await _change(request, edit, keeps_health=False, revision=params.revision)
     stored = _readable(request, put.target)
     with_secret = params.secret is UNSET and (put.created or stored.secret == generated)
     return respond(request, target_out(put.target, stored, with_secret=with_secret), 201 if put.created else 200)
@@ -183,9 +185,8 @@ async def current_endpoint(request: web.Request) -> Endpoint | None:
     return _open(request, target) if target else None
 
 
-async def read_target(request: web.Request, *, resolves: bool = True) -> PushTargetIn:
+async def check_target(request: web.Request, params: PushTargetIn, *, resolves: bool = True) -> None:
     """Validate a request that sets a target, and if `resolves`, its URL's addresses. Raises `Problem`."""
-    params = await read(request, PushTargetIn)
     _check_secret(params.secret)
     try:
         check_headers(params.headers or {})
@@ -193,7 +194,6 @@ async def read_target(request: web.Request, *, resolves: bool = True) -> PushTar
         raise invalid("$.headers", str(error), "Correct or remove the header.") from None
     if params.url is not UNSET:
         await _check_url(request, params.url, resolves=resolves)
-    return params
 
 
 async def _check_url(request: web.Request, text: str, *, resolves: bool = True) -> None:
@@ -237,19 +237,31 @@ async def _find(request: web.Request, name: str) -> PushTarget | None:
 
 
 async def _change(
-    request: web.Request, edit: Callable[[PushTarget | None], tuple[Endpoint, PushSettings]], *, keeps_health: bool
+    request: web.Request,
+    edit: Callable[[PushTarget | None], tuple[Endpoint, PushSettings]],
+    *,
+    keeps_health: bool,
+    revision: int | UnsetType = UNSET,
 ) -> PushTargetPut:
-    """Store the result of `edit`, and start over if the target changes meanwhile. Raises `Problem`."""
+    """Store the result of `edit`, and start over if the target changes meanwhile. Raises `Problem`.
+
+    An outdated `revision` is left to the rules to refuse, because only they can recognise a retry.
+    """
     name = _name(request)
-    for _ in range(CHANGE_ATTEMPTS):
+    for _ in range(CHANGE_ATTEMPTS if revision is UNSET else 1):
         old = await _find(request, name)
+        version = old.version if old else 0
+        if revision is not UNSET:
+            if revision > version:
+                break
+            version = revision
         endpoint, settings = edit(old)
         try:
             # An unchanged endpoint keeps its bytes, by which the rules see that the target's other keys still apply.
             if old is None or _open(request, old) != endpoint:
                 sealed = seal_endpoint(request.config_dict[CONTEXT].seal_file, name, endpoint)
                 settings = replace(settings, endpoint=sealed)
-            operation = PutPushTarget(name, settings, old.version if old else 0, keeps_health, is_from_program(request))
+            operation = PutPushTarget(name, settings, version, keeps_health, is_from_program(request))
             put = (await submit(request, operation)).outcome
         except SealError as error:
             raise _seal_problem(str(error)) from None
@@ -275,13 +287,14 @@ _TARGET = {
     "format": "body",
     "state": "active",
     "created": AT,
+    "revision": 1,
 }
 _TRIAL = {"delivered": True, "status": 204, "reason": "HTTP 204 No Content", "duration_ms": 12, "node": "n1"}
 
 ROUTES = Section.PUSH.routes(
     Route("GET", "/v1/push-targets", list_push_targets, Right.LOOK, None, {200: PushTargetsOut}, PAGE),
     Example("/v1/push-targets?limit=10", response={"push_targets": [_TARGET]}),
-    Route("PUT", _PATH, put_push_target, Right.MANAGE, PushTargetIn, put_responses(PushTargetOut), [KEY, OWNER]),
+    Route("PUT", _PATH, put_push_target, Right.MANAGE, PushTargetPutIn, put_responses(PushTargetOut), [KEY, OWNER]),
     Example(
         "/v1/queues/mails/push",
         {"url": PUSH_URL, "concurrency": 20, "headers": {"X-Team": "shop"}},

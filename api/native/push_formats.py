@@ -43,6 +43,19 @@ class PushTargetIn(RequestBody):
     secret: _Secret | UnsetType = UNSET
 
 
+class PushTargetPutIn(PushTargetIn):
+    """A push target to set. An omitted field keeps its current value, and a new target needs `url`."""
+
+    revision: (
+        Annotated[
+            int,
+            msgspec.Meta(ge=0, le=2**53),
+            describe("Fail unless the target is at this revision. With 0, fail if the queue has a target."),
+        ]
+        | UnsetType
+    ) = UNSET
+
+
 class SecretRotationIn(RequestBody):
     """A rotation of a target's signing secret."""
 
@@ -100,6 +113,7 @@ class PushTargetOut(msgspec.Struct, kw_only=True):
     old_secrets_expire: Annotated[Time, describe("The end of a rotation that is in progress.")] | UnsetType = UNSET
     unconfirmed: Annotated[bool, describe("Present and true while an SNS subscription is pending.")] | UnsetType = UNSET
     created: Time
+    revision: Annotated[int, describe("Changes whenever the target or its queue's settings are changed.")]
     secret: Annotated[str, describe("The signing secret, only in the response that generated it.")] | UnsetType = UNSET
 
 
@@ -130,5 +144,6 @@ def target_out(target: PushTarget, endpoint: Endpoint | None, *, with_secret: bo
         old_secrets_expire=timestamp(overlap_end_ms) if overlap_end_ms > now_ms else UNSET,
         unconfirmed=target.is_pending or UNSET,
         created=timestamp(target.created_ms),
+        revision=target.version,
         secret=endpoint.secret if endpoint and with_secret else UNSET,
     )

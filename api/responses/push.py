@@ -19,6 +19,7 @@ class PushTargetOut(TypedDict):
     old_secrets_expire: NotRequired[str]
     unconfirmed: NotRequired[bool]
     created: str
+    revision: int
     secret: NotRequired[str]
 
 

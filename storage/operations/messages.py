@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import SENDERS_LEVEL
+from trimaran.storage.levels import CONDITIONAL_CHANGES_LEVEL, LEVEL_MIN, SENDERS_LEVEL
 from trimaran.storage.limits import (
     HOLD_MS_MAX,
     ID_END,
@@ -37,6 +37,15 @@ class ChangeMessage(Command[Done], frozen=True, tag=12):
     """The new time to live, counted from now or from a later due time; 0 for the queue's retention."""
     priority: int = -1
     properties: bytes | None = None
+    instead_of_priority: int = -1
+    """Refuse the change unless the message has this priority."""
+    instead_of_due_ms: int = -1
+    """Refuse the change unless the message is delayed until this calendar time; 0 if it must not be delayed."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        is_conditional = (self.instead_of_priority, self.instead_of_due_ms) != (-1, -1)
+        return CONDITIONAL_CHANGES_LEVEL if is_conditional else LEVEL_MIN
 
     @property
     def is_valid(self) -> bool:

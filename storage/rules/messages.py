@@ -14,6 +14,7 @@ from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage, MessageOperation
 from trimaran.storage.operations.refusals import (
+    MESSAGE_CHANGED,
     MESSAGE_LEASED,
     MESSAGE_NOT_FOUND,
     PRIORITY_NOT_ALLOWED,
@@ -83,6 +84,8 @@ def change_message(work: UnitOfWork, operation: ChangeMessage) -> Outcome:
     chunk, segment = found
     if segment.token > 0:
         return Refused(MESSAGE_LEASED)
+    if not _is_as_expected(work, operation, chunk, segment):
+        return Refused(MESSAGE_CHANGED)
 
     activity.touch(work, queue)
     ttl_ms = lifetimes.own_ttl_ms(chunk, segment)
@@ -96,6 +99,13 @@ def change_message(work: UnitOfWork, operation: ChangeMessage) -> Outcome:
     split_out(chunk, [(message_id - chunk.id, 1)], change)
     history.note(work.chunk(queue, message_id), 0, 1, history.CHANGED)
     return Done()
+
+
+def _is_as_expected(work: UnitOfWork, operation: ChangeMessage, chunk: OpenChunk, segment: Segment) -> bool:
+    if operation.instead_of_priority not in (-1, (chunk.record.extras or NO_EXTRAS).priority):
+        return False
+    expected_ms = operation.instead_of_due_ms
+    return expected_ms == -1 or expected_ms == read_calendar(work.state).date_of(max(segment.due_ms, 0))
 
 
 def _change(work: UnitOfWork, queue: Queue, operation: ChangeMessage, chunk: Chunk) -> None:

@@ -31,9 +31,9 @@ async def test_settings_are_saved_after_review_and_can_be_undone() -> None:
         await ask(visitor.node, "PUT", JOBS, {"backoff": {}, "tags": {"é": "\u202e"}, "dead_letters_from": []})
         before = await settings(visitor)
         form = (await visitor.get(SETTINGS)).form(do="review")
-        assert {f"was.{name}" for name in QueueSettings.__struct_fields__} <= form.keys()
+        assert {name.split(".")[1] for name in form if name.startswith("was.")} == {*QueueSettings.__struct_fields__}
         assert "No changes" in (await review(visitor, lease_ms="30000")).text
-        cleared = dict.fromkeys(("backoff", "tags", "dead_letters_from"), "")
+        cleared = {"backoff.kind": "none", "tags": "", "dead_letters_from": ""}
         page = await review(visitor, lease_ms="120 s", dead_letter_queue="7", fair="true", **cleared)
         description = MEANINGS["lease_ms"]
         assert f"lease_ms 30 s 2 min {description}" in page.text
@@ -57,7 +57,7 @@ async def test_settings_changed_during_review_are_not_overwritten() -> None:
         assert "attempts_max" not in page.text
         await ask(visitor.node, "PATCH", JOBS, {"lease_ms": 7000})
         refused = await visitor.send(SETTINGS, page.form(do="save"))
-        assert (refused.status, "set lease_ms to 7 s" in refused.text) == (409, True)
+        assert (refused.status, "current value: 7 s" in refused.text) == (409, True)
         assert (await settings(visitor))["lease_ms"] == 7000
 
 

@@ -18,7 +18,7 @@ from tests.console.visitor import Page, Visitor
 ADMIN, VIEWER = "TRIADMINADMINADMIN01", "TRIVIEWVIEWVIEWVIEW1"
 KEY, SEND, SETTINGS = f"/access/{VIEWER}", "/queues/jobs/send", "/queues/jobs/settings"
 NEW_KEY = {"do": "create", "viewer": "yes", "queues": "a"}
-EDITED_KEY = {"do": "save", "grants": "viewer:a", "revision": "0"}
+EDITED_KEY = {"do": "save", "grants": "viewer:a"}
 
 
 @pytest.fixture
@@ -104,11 +104,10 @@ async def test_refused_form_keeps_its_idempotency_key_only_if_it_may_have_taken_
 
 
 async def test_refused_form_overwrites_no_change_that_it_has_not_reported(visitor: Visitor) -> None:
-    await visitor.send(KEY, EDITED_KEY | {"note": "theirs"})
-    page = await visitor.send(KEY, EDITED_KEY | {"grants": "viewer"})
-    page = await visitor.send(KEY, page.form(do="save") | {"grants": "viewer:b"})
-    assert (page.status, value_of(page, "grants")) == (409, "viewer:b")
-    assert "Key saved" in (await visitor.send(KEY, page.form(do="save") | {"grants": "viewer:b"})).text
+    form = (await visitor.get(KEY)).form(do="save")
+    await visitor.send(KEY, form | {"note": "theirs"})
+    page = await visitor.send(KEY, form | {"grants": "viewer"})
+    assert (page.status, value_of(page, "grants"), page.form(do="save")["note"]) == (400, "viewer", "theirs")
     form = (await visitor.get(SETTINGS)).form(do="review")
     await ask(visitor.node, "PATCH", "/v1/queues/jobs", {"delay_ms": 5000}, **visitor.headers)
     again = (await visitor.send(SETTINGS, form | {"lease_ms": "soon"})).form(do="review")

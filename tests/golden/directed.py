@@ -142,7 +142,7 @@ def scripts() -> list[Script]:
     cases += (_all_owners, _appended_ids)
     cases += (_losses, _ages_and_continuing_losses)
     cases += (_senders, _authorities)
-    cases += (_refused_and_repeated_runs, _selective_redrives, _bulk_changes)
+    cases += (_refused_and_repeated_runs, _selective_redrives, _bulk_changes, _conditional_changes)
     cases += (_default_dedup_and_replacements, _needed_queues, _moved_dedup_ids, _recreated_topic)
     cases += (_deleting_transactions,)
     cases += (_ledgers,)
@@ -267,6 +267,17 @@ def _selective_redrives() -> Writer:
         log.send("q", delay_ms=MINUTE_MS)
         log.do(redrive.StartRedrive("q", to, selection=selection))
         log.do(redrive.StepRedrive(log.number("q"), task, 0, [(1, 3 * task)], 3 * task, skipped=1), session=0)
+    return log
+
+
+def _conditional_changes() -> Writer:
+    log = Writer("conditional changes")
+    log.queue("q")
+    log.send("q")
+    for _ in range(2):
+        log.do(messages.ChangeMessage("q", 1, priority=3, instead_of_priority=0))
+        log.do(messages.ChangeMessage("q", 1, at_ms=START_MS + DAY_MS, instead_of_due_ms=0))
+    log.do(messages.ChangeMessage("q", 1, delay_ms=0, instead_of_due_ms=START_MS + DAY_MS))
     return log
 
 

@@ -7,10 +7,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 from aiohttp import web
+from standardwebhooks import Webhook
 from yarl import URL
 
 from tests.api.keys import basic
 from tests.api.test_https import Place
+from tests.processes.nodes import LONG_TIMEOUTS, Cluster
 from tests.push.receiver import receiver
 from tests.push.test_sender import post, url_of
 from tests.tcp_proxy import Link
@@ -79,6 +81,24 @@ async def test_https_is_verified_through_a_tunnel_and_the_endpoint_sees_no_proxy
         assert (await post(hook.url, proxy=proxy)).kind is Kind.DELIVERED
     assert all(each.startswith("CONNECT 127.0.0.1:") and basic("ada", "pä:ss") in each for each in heads)
     assert (len(heads), "Proxy-Authorization" in hook.posts[0].headers) == (2, False)
+
+
+@pytest.mark.extended
+@pytest.mark.processes
+async def test_node_with_push_proxy_delivers_to_an_https_endpoint_through_it(tmp_path, credentials, monkeypatch):
+    place, tls = Place(tmp_path / "ca"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(place.cert, place.key)
+    monkeypatch.setenv("SSL_CERT_FILE", str(place.directory / CA_CERT))
+    async with receiver(tls=tls) as hook, tunnels(URL(hook.url).port) as (url, heads):
+        flags = ("--push-allow", "loopback", "--push-proxy", url, "--push-proxy-credentials", str(credentials))
+        async with Cluster(tmp_path, 1, (*flags, *LONG_TIMEOUTS)) as cluster:
+            await cluster.ok("n1", "PUT", "/v1/queues/mail", {})
+            target = await cluster.ok("n1", "PUT", "/v1/queues/mail/push", {"url": hook.url})
+            await cluster.ok("n1", "POST", "/v1/queues/mail/messages", {"messages": [{"body": "[1]"}]})
+            delivered = await hook.wait_for(1)
+    assert Webhook(target["secret"]).verify(delivered.body, dict(delivered.headers)) == [1]
+    assert heads[0].startswith(f"CONNECT 127.0.0.1:{URL(hook.url).port} ")
+    assert basic("ada", "pä:ss") in heads[0]
 
 
 @pytest.mark.parametrize(

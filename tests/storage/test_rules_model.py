@@ -229,6 +229,10 @@ class AllRules(ModelComparison):
         message_id = self.some_id(queue, back)
         self.add(1, ChangeMessage(queue, message_id, delay_ms, at_ms, ttl_ms, priority, properties), more=more)
 
+    @rule(back=st.integers(1, 8), queue=QUEUES, was=st.sampled_from([(0, -1), (5, -1), (-1, 0), (-1, 1_003_000)]))
+    def change_if_unchanged(self, back: int, queue: str, was: tuple[int, int]) -> None:
+        self.add(1, ChangeMessage(queue, self.some_id(queue, back), -1, 1_003_000, -1, -1, None, *was))
+
     @rule(back=st.integers(1, 8), queue=QUEUES, more=MORE)
     def cancel(self, back: int, queue: str, more: bool) -> None:
         self.add(1, CancelMessage(queue, self.some_id(queue, back)), more=more)

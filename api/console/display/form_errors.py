@@ -13,18 +13,26 @@ _FIELD_BY_PROBLEM = {
     "name-removed": "member",
     "not-a-member": "member",
     "address-in-use": "address",
+    "dead-letter-kind": "dead_letter_queue",
+    "dead-letter-denied": "dead_letter_queue",
+    "redrive-to-kind": "to",
+    "access-key-fixed": "trusts",
+    "push-not-allowed": "url",
 }
 """The form field to mark as invalid, for the types of problem that do not name a field themselves."""
 _FORM_REMEDIES = {
     "queue-exists": "Choose another name.",
     "name-in-use": "Choose another name.",
+    "message-leased": "Wait until its lease ends, or release it.",
     "not-a-member": "This page lists the nodes.",
 }
 """The advice to show in a form, by type of problem. It replaces the advice in the API's error, which is written for
 programmers.
 """
-_API_TERMS = re.compile(r"/openapi\.json|\b(?:GET|PUT|POST|PATCH|DELETE) /|body_json|smaller batches")
-"""Matches the remedies that refer to the HTTP API. They are not shown, because a console user cannot follow them."""
+_API_TERMS = re.compile(
+    r"\b(?:GET|PUT|POST|PATCH|DELETE)\b|/v1/|/openapi\.json|Idempotency-Key|query parameter|body_json|smaller batches"
+)
+"""Matches the sentences that refer to the HTTP API. They are not shown, because a console user cannot follow them."""
 _REWORDED_DETAILS = {
     r"Expected `\w+` of length >= 1": "this field is empty",
     r"Expected `(?:array|object)` of length <= (\d+)": r"at most \1 entries are allowed",
@@ -66,8 +74,8 @@ def explain(problem: Problem, label: str = "") -> tuple[str, str]:
     if label and len(detail) > DETAIL_CHARACTERS_MAX:
         detail = f"{detail[: DETAIL_CHARACTERS_MAX // 4]}…{detail[-DETAIL_CHARACTERS_MAX // 2 :]}"
     remedy = _FORM_REMEDIES.get(problem.slug, problem.document.get("remedy", ""))
-    if _API_TERMS.search(remedy):
-        remedy = "Correct the value." if label else ""
+    followable = " ".join(each for each in re.split(r"(?<=\.) ", remedy) if not _API_TERMS.search(each))
+    remedy = followable.replace("`", "") or ("Correct the value." if remedy and label else "")
     if label:
         remedy = re.sub(r"^Send ", "Enter ", remedy)
     if not label and "field" in problem.document:

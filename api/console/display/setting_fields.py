@@ -21,6 +21,10 @@ CHOICES = {
     for name, field in SETTINGS.items()
     if field.type is bool or get_origin(field.type) is Literal
 } | {"backoff.kind": ("none", *get_args(PARTS["backoff"]["kind"].type))}
+CHOICE_TEXTS = {
+    name: {each: {"false": "no", "true": "yes"}.get(each, each).replace("_", " ") for each in choices}
+    for name, choices in CHOICES.items()
+}
 GROUPS = {
     section: {name: field.declared.label for name, field in SETTINGS.items() if field.declared.section is section}
     for section in Section
@@ -86,23 +90,27 @@ def part_texts(name: str, text: str) -> dict[str, str]:
     return {f"{name}.{part}": text_of(part, value) for part, value in parts.items()}
 
 
-def join_parts(form: dict[str, str]) -> dict[str, str]:
-    """Return the form with the canonical text of each compound setting that it has in parts. Raises `Problem`."""
-    joined = dict(form)
-    for name, declared in PARTS.items():
-        first = next(iter(declared))
-        if name in form or f"{name}.{first}" not in form:
-            continue
-        typed = {part: text for part in declared if (text := form.get(f"{name}.{part}", "").strip())}
-        if typed.get(first, "none") == "none":
-            if typed.keys() - {first} and not form.get(f"was.{name}"):
-                raise invalid(f"{name}.{first}", "this is needed for the other fields", "Set it, or clear them.")
-            joined[name] = ""
-            continue
-        parts = {part: _parse(f"{name}.{part}", text, is_number=part != "kind") for part, text in typed.items()}
-        defaults = part_defaults(name)
-        joined[name] = text_of(name, {part: value for part, value in parts.items() if value != defaults.get(part)})
-    return joined
+def field_texts(texts: dict[str, str]) -> dict[str, str]:
+    """Return the text of each field of the form, for the canonical text of each setting."""
+    found: dict[str, str] = {}
+    for name, text in texts.items():
+        found |= part_texts(name, text) if name in PARTS else {name: text}
+    return found
+
+
+def setting_text(name: str, form: dict[str, str], *, was_set: bool) -> str:
+    """Return a setting's text from the form's fields. A compound setting's parts are joined. Raises `Problem`."""
+    if name not in PARTS:
+        return form[name]
+    first = next(iter(PARTS[name]))
+    typed = {part: text for part in PARTS[name] if (text := form[f"{name}.{part}"].strip())}
+    if typed.get(first, "none") == "none":
+        if typed.keys() - {first} and not was_set:
+            raise invalid(f"{name}.{first}", "this is needed for the other fields", "Set it, or clear them.")
+        return ""
+    parts = {part: _parse(f"{name}.{part}", text, is_number=part != "kind") for part, text in typed.items()}
+    defaults = part_defaults(name)
+    return text_of(name, {part: value for part, value in parts.items() if value != defaults.get(part)})
 
 
 def canonical(name: str, value: Any) -> Any:

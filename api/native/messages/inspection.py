@@ -12,7 +12,14 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import Grant
-from trimaran.api.gateway.message_format import ChangeIn, ListedOut, PackedChangeIn, encode_attributes, listed_message
+from trimaran.api.gateway.message_format import (
+    ChangeIn,
+    ExpectedMessage,
+    ListedOut,
+    PackedChangeIn,
+    encode_attributes,
+    listed_message,
+)
 from trimaran.api.gateway.message_options import check_due_time, check_text
 from trimaran.api.gateway.submit import continue_local_read, query, submit
 from trimaran.api.http.decoder import INLINE_BYTES
@@ -171,8 +178,9 @@ async def change_message(request: web.Request) -> web.Response:
     message_id = _message_id(request)
     params = await read_either(request, ChangeIn, PackedChangeIn)
     given = {name: value for name, value in msgspec.structs.asdict(params).items() if value is not UNSET}
+    expected = given.pop("instead_of", ExpectedMessage())
     if not given:
-        remedy = f"Give at least one of {', '.join(params.__struct_fields__)}."
+        remedy = f"Give at least one of {', '.join(name for name in params.__struct_fields__ if name != 'instead_of')}."
         raise invalid("$", "there is nothing to change", remedy)
     check_due_time(params.delay_ms, params.at, "$")
     if "at" in given:
@@ -180,6 +188,10 @@ async def change_message(request: web.Request) -> web.Response:
     if given.keys() & {"attributes", "attribute_types"}:
         given = {name: value for name, value in given.items() if not name.startswith("attribute")}
         given["properties"] = await _new_properties(request, queue, message_id, params)
+    if expected.priority is not UNSET:
+        given["instead_of_priority"] = expected.priority
+    if expected.due is not UNSET:
+        given["instead_of_due_ms"] = 0 if expected.due is None else read_time(expected.due, "$.instead_of.due")
     await submit(request, ChangeMessage(queue, message_id, **given), as_problem=partial(refused, place="$"))
     return web.Response(status=204, headers={"Server": SERVER})
 

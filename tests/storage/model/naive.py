@@ -635,6 +635,13 @@ class Naive:
             return Refused(refusals.MESSAGE_NOT_FOUND)
         if message.token:
             return Refused(refusals.MESSAGE_LEASED)
+        if operation.instead_of_priority not in (-1, message.options.priority):
+            return Refused(refusals.MESSAGE_CHANGED)
+        if operation.instead_of_due_ms not in (
+            -1,
+            message.due_ms + self.calendar.offset_ms if message.due_ms > 0 else 0,
+        ):
+            return Refused(refusals.MESSAGE_CHANGED)
         is_moved = operation.at_ms >= 0 or operation.delay_ms >= 0
         ttl_ms = self.lifetimes.own_ttl_ms(queue, message)
         if is_moved:
