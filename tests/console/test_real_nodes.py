@@ -121,3 +121,23 @@ async def test_safe_to_stop_scrub_and_routing_test_agree_with_real_nodes(tmp_pat
         await cluster.ok(leader, "POST", "/v1/topics/t/messages", {"body": "a"})
         assert "a duplicate in queue jobs" in await text("/topics/t?try=yes&body=a")
         assert "refused with status 507" in await text("/topics/t?try=yes&body=b")
+
+
+async def test_first_key_form_that_reaches_all_nodes_at_once_creates_one_key(tmp_path: Path) -> None:
+    async with Cluster(tmp_path) as cluster, ClientSession(headers={"Sec-Fetch-Site": "same-origin"}) as http:
+        leader = await cluster.leader()
+        urls = [f"{node.url}/console/access" for node in cluster.nodes.values()]
+
+        async def submit(url: str) -> str:
+            return await (await http.post(url, data=form)).text()
+
+        async def first_form() -> dict[str, str] | None:
+            page = Page(200, {}, await (await http.get(urls[0])).text())
+            return next((each for each in page.forms if each.get("form") == "first"), None)
+
+        form = await eventually(first_form, "the node knows the leader") | {"note": "mine"}
+        (page,) = {*await asyncio.gather(*map(submit, urls)), await submit(urls[0])}
+        key_id, secret = re.findall(r"TRIMARAN_KEY=(\w+):([^<]+)", page)[0]
+        assert len((await cluster.ok(leader, "GET", "/v1/keys", Authorization=basic(key_id, secret)))["keys"]) == 1
+        stored = [each for each in tmp_path.rglob("*") if each.is_file()]
+        assert not [each for each in stored if secret.encode() in each.read_bytes()]

@@ -20,9 +20,9 @@ FORM = "application/x-www-form-urlencoded"
 class Page(HTMLParser):
     """A parsed page. `text` is its visible text, and `forms` holds the fields that each form would submit."""
 
-    def __init__(self, status: int, headers: Any, source: str) -> None:
+    def __init__(self, status: int, headers: Any, source: str, url: str = "") -> None:
         super().__init__()
-        self.status, self.headers, self.source = status, headers, source
+        self.status, self.headers, self.source, self.url = status, headers, source, url
         self.tags: list[str] = []
         self.forms: list[dict[str, str]] = []
         self.invalid: list[str | None] = []
@@ -63,7 +63,7 @@ class Visitor:
     async def get(self, path: str, **headers: str) -> Page:
         """Get a page, following redirects."""
         async with self.node.http.get(f"/console{path}", headers=self.headers | headers) as response:
-            return Page(response.status, response.headers, await response.text())
+            return Page(response.status, response.headers, await response.text(), response.url.raw_path_qs)
 
     async def send(self, path: str, form: dict[str, str], *, follow: bool = True, **headers: str) -> Page:
         """Submit a form, and follow the redirect unless `follow` is false."""
@@ -74,7 +74,7 @@ class Visitor:
         async with self.node.http.post(
             f"/console{path}", data=data, headers=all_headers, allow_redirects=follow
         ) as response:
-            return Page(response.status, response.headers, await response.text())
+            return Page(response.status, response.headers, await response.text(), response.url.raw_path_qs)
 
 
 @asynccontextmanager
