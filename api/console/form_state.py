@@ -65,7 +65,8 @@ class Form:
 
     def hidden(self, given: Mapping[str, object]) -> dict[str, object]:
         """Return the form's hidden fields."""
-        found = {name: value for name, value in given.items() if value is not None}
+        shared = {"created": self.page.created} if self.method == "post" else {}
+        found = {name: value for name, value in {**shared, **given}.items() if value is not None}
         once = self.once
         if self.refusal is not None:
             problem, typed = self.refusal
@@ -96,7 +97,9 @@ class Form:
 class PageForms:
     """The forms of a page that is being rendered."""
 
-    def __init__(self, idempotency_key: str) -> None:
+    def __init__(self, idempotency_key: str, created: str | None = None) -> None:
+        self.created = created
+        """When the page's queue was created. Every POST form submits it (`preview.require_same_queue`)."""
         self._key = idempotency_key
         self._forms: list[Form] = []
         self._refusals: dict[int, Refusal] = {}

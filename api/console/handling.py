@@ -21,6 +21,7 @@ from trimaran.api.console.api_calls import detached
 from trimaran.api.console.display.form_errors import explain
 from trimaran.api.console.form_state import FormNotFoundError, Refusal
 from trimaran.api.console.forms import read_form
+from trimaran.api.console.preview import require_same_queue
 from trimaran.api.console.submissions import Submission, expired
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.gateway.context import CLIENT
@@ -38,7 +39,12 @@ def add_page(app: web.Application, page: Page) -> None:
     """Register a page's routes."""
     app.router.add_get(page.path, _handler(page, page.show))
     if page.post is not None:
-        app.router.add_route("POST", page.path, _handler(page, page.post))
+        app.router.add_route("POST", page.path, _handler(page, partial(_post, page.post)))
+
+
+async def _post(post: Callable[[Visit], Awaitable[web.Response]], visit: Visit) -> web.Response:
+    await require_same_queue(visit)
+    return await post(visit)
 
 
 def _handler(page: Page, answer: Callable[[Visit], Awaitable[web.Response]]) -> Handler:

@@ -15,7 +15,7 @@ from trimaran.api.console.consumers import release
 from trimaran.api.console.display.bodies import format_body
 from trimaran.api.console.display.folding import fold_events
 from trimaran.api.console.display.formatting import clock, error_block, error_line, milliseconds, sentence, span
-from trimaran.api.console.preview import read_queue, require_same_queue
+from trimaran.api.console.preview import read_queue
 from trimaran.api.console.redrive import reason_link
 from trimaran.api.console.selection import is_dead_letter, why_no_retry
 from trimaran.api.console.visit import Page, Visit, path_of
@@ -130,7 +130,6 @@ async def show(visit: Visit) -> web.Response:
         can_retry=message is not None and not why_no_retry(visit, message, queue),
         same_reason=reason_link(message["dead"], message.get("task", "")) if message and is_dead else {},
         has_priorities=message is not None and not msgspec.convert(info["settings"], QueueSettings).groups,
-        same_queue={"created": info["created"]},
         workflow=None if message is None else await workflow_of_step(visit, queue, message),
         queue=queue,
         id=message_id,
@@ -294,7 +293,6 @@ async def post(visit: Visit) -> web.Response:
     message_id = visit.path_params["message_id"]
     form = visit.form
     path = path_of(queue, "messages", message_id)
-    await require_same_queue(visit)
     match form.get("do"):
         case "now" | "later" | "priority":
             return await message_edits.change(visit)

@@ -14,10 +14,8 @@ from trimaran.api.responses import QueueOut
 
 
 class Preview(NamedTuple):
-    """The queue that a confirmation is about, the boundary of its messages, and whatever else is affected."""
+    """The boundary of the messages that a confirmation has shown, and whatever else is affected."""
 
-    created: str
-    """When the queue was created. This tells it from a later queue of the same name."""
     last_id: int
     as_of: str | None = None
     """The boundary that the API's dry run returned. There is none below level 13."""
@@ -26,14 +24,13 @@ class Preview(NamedTuple):
     @classmethod
     def of(cls, queue: QueueOut, as_of: str | None = None, dependents: Sequence[Dependents] = ()) -> Preview:
         """Return the preview of a queue as it was read."""
-        return cls(queue["created"], queue["last_id"], as_of, dependents)
+        return cls(queue["last_id"], as_of, dependents)
 
     @classmethod
-    async def confirmed(cls, visit: Visit, dependents: Sequence[Dependents] = ()) -> Preview:
-        """Return the submitted preview. Raises `Problem` for another queue, or for `dependents` that it lacked."""
+    def confirmed(cls, visit: Visit, dependents: Sequence[Dependents] = ()) -> Preview:
+        """Return the submitted preview. Raises `Problem` for `dependents` that it lacked."""
         form = visit.form
-        preview = cls(form.get("created", ""), read_number(form, "last_id"), form.get("as_of") or None, dependents)
-        await require_same_queue(visit)
+        preview = cls(read_number(form, "last_id"), form.get("as_of") or None, dependents)
         if not _identifiers(dependents) <= set(form.get("dependents", "").split()):
             raise outdated("More depends on the queue than the confirmation showed.")
         return preview
@@ -42,7 +39,7 @@ class Preview(NamedTuple):
     def fields(self) -> dict[str, object]:
         """The hidden fields of the confirmation's form."""
         dependents = " ".join(sorted(_identifiers(self.dependents))) or None
-        return {"created": self.created, "last_id": self.last_id, "as_of": self.as_of, "dependents": dependents}
+        return {"last_id": self.last_id, "as_of": self.as_of, "dependents": dependents}
 
 
 async def read_queue(visit: Visit) -> QueueOut:
@@ -52,7 +49,8 @@ async def read_queue(visit: Visit) -> QueueOut:
 
 async def require_same_queue(visit: Visit) -> None:
     """Raise `Problem` if the form's field `created` belongs to an earlier queue of this name."""
-    if "created" in visit.form and (await read_queue(visit))["created"] != visit.form["created"]:
+    created = visit.form.get("created")
+    if created and "queue" in visit.path_params and (await read_queue(visit))["created"] != created:
         raise outdated("The queue was deleted and created again after this page was opened.")
 
 

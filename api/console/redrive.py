@@ -110,7 +110,7 @@ async def post(visit: Visit) -> web.Response:
     if form.get("do") == "start":
         rate = form.get("rate", "")
         limit: dict[str, Any] = {"rate": {"messages": int(rate)}} if rate.isdecimal() and len(rate) < 8 else {}
-        preview = await Preview.confirmed(visit)
+        preview = Preview.confirmed(visit)
         limit["as_of"] = preview.as_of
         limit["last_id"] = preview.last_id if form.get("beyond") else read_number(form, "scanned")
         await visit.call("POST", path, _filter(form, _reason(form)) | limit)

@@ -29,7 +29,7 @@ async def post(action: _Action, visit: Visit) -> web.Response:
     name = visit.path_params["queue"]
     if visit.form.get("name", "").strip() != name:
         raise invalid("name", "this is not the name of this queue", f"Nothing was changed. Type {name} to confirm.")
-    preview = await Preview.confirmed(visit, await _dependents(action, visit))
+    preview = Preview.confirmed(visit, await _dependents(action, visit))
     bound = {} if visit.form.get("newer") else {"last_id": preview.last_id}
     if action == "delete":
         await visit.call("DELETE", str(URL(path_of(name), encoded=True).with_query(confirm="true", **bound)))

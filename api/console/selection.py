@@ -97,7 +97,7 @@ async def perform(visit: Visit, action: str) -> web.Response:
     """Perform the confirmed steps, oldest message first, and report each result. A cluster error stops the rest."""
     queue = visit.path_params["queue"]
     results = list[ActionResult]()
-    await Preview.confirmed(visit)
+    Preview.confirmed(visit)  # refuses a form that is no confirmation
     is_stopped = False
     for message_id, shown in sorted(_selected(visit).items()):
         if is_stopped:

@@ -49,10 +49,10 @@ async def confirm(visit: Visit, action: str, state: str = "") -> web.Response:
     The filters are taken from the query string, unless a `state` is given.
     """
     filters = _filters({"state": state} if state else visit.request.query)
-    queue = await read_queue(visit)
+    await read_queue(visit)  # ties the form to this queue
     progress = Progress()
     await _call_repeatedly(visit, action, filters | {"dry_run": True}, progress, COUNT_S)
-    return await _render(visit, action, filters, progress, Preview.of(queue), is_preview=True)
+    return await _render(visit, action, filters, progress, is_preview=True)
 
 
 async def perform(visit: Visit, action: str) -> web.Response:
@@ -60,7 +60,7 @@ async def perform(visit: Visit, action: str) -> web.Response:
 
     Messages that have begun to match since the confirmation page was shown are left alone.
     """
-    preview = await Preview.confirmed(visit)
+    preview = Preview.confirmed(visit)
     progress = Progress(preview.last_id, visit.form.get("cursor") or None, preview.as_of)
     filters = _filters(visit.form)
     earlier = read_number(visit.form, "earlier")
@@ -69,7 +69,7 @@ async def perform(visit: Visit, action: str) -> web.Response:
         await _call_repeatedly(visit, action, filters, progress, WORK_S)
     except ClusterError as unavailable:  # the page offers to continue
         error = unavailable.detail
-    return await _render(visit, action, filters, progress, preview, earlier=earlier, error=error)
+    return await _render(visit, action, filters, progress, earlier=earlier, error=error)
 
 
 def _filters(given: Mapping[str, str]) -> dict[str, Any]:
@@ -103,7 +103,6 @@ async def _render(
     action: str,
     filters: dict[str, Any],
     progress: Progress,
-    preview: Preview,
     *,
     is_preview: bool = False,
     earlier: int = 0,
@@ -120,7 +119,7 @@ async def _render(
         action=action,
         filters=filters,
         progress=progress,
-        preview=preview._replace(last_id=progress.last_id or 0, as_of=progress.as_of),
+        preview=Preview(progress.last_id or 0, progress.as_of),
         count=earlier + progress.messages.total(),
         is_preview=is_preview,
         error=error,

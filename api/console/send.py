@@ -12,7 +12,7 @@ from aiohttp import web
 from trimaran.api.console.display.formatting import span
 from trimaran.api.console.forms import read_number, require_encodable
 from trimaran.api.console.message import DELAYS, read_settings
-from trimaran.api.console.preview import read_queue, require_same_queue
+from trimaran.api.console.preview import read_queue
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.gateway.tracing import TRACE_ATTRIBUTES
 from trimaran.api.http.problem import Problem, invalid
@@ -53,6 +53,8 @@ async def show(visit: Visit) -> web.Response:
         message = await _original(visit, queue, like)
     attributes = {name: value for name, value in message["attributes"].items() if not isinstance(value, bytes)}
     target = _target(visit, message)
+    if target != queue:
+        await read_queue(visit)  # ties the form to this queue
     settings = await read_settings(visit, target)
     delays = {"0": "now"} | {str(delay_ms): f"in {text}" for delay_ms, text in DELAYS.items()}
     if settings.delay_ms:
@@ -68,7 +70,6 @@ async def show(visit: Visit) -> web.Response:
         fields={name: message.get(name, "") for name in ("key", "group")},
         priority=None if settings.groups else message.get("priority", 0),
         delays=delays,
-        created=(await read_queue(visit))["created"],
     )
 
 
@@ -76,7 +77,6 @@ async def post(visit: Visit) -> web.Response:
     """Send the message, and delete the original in the same transaction if requested."""
     queue = visit.path_params["queue"]
     form = visit.form
-    await require_same_queue(visit)
     try:
         target, message_id = await _send(visit, await _original(visit, queue, form.get("like", "")))
     except Problem as problem:

@@ -78,6 +78,8 @@ class Visit:
         """The error and the user's input, if a form is being shown again because its submission was refused. `render`
         inserts both into the page.
         """
+        self._created: str | None = None
+        """When the queue in the URL path was created, once the request has read that queue. Forms submit it."""
         self.is_stale = False
         """Whether some data came from this node's own replica because no leader responded."""
 
@@ -112,7 +114,11 @@ class Visit:
     async def get(self, path: str, *, returns: type[_R], **params: object) -> _R:
         """Read from the API, and fall back to this node's own replica if no leader responds."""
         found = await self.get_from_leader(path, returns=returns, **params)
-        return await self.read_local(path, returns=returns, **params) if found is None else found
+        if found is None:
+            found = await self.read_local(path, returns=returns, **params)
+        if isinstance(found, dict) and path == path_of(self.path_params.get("queue", "")):
+            self._created = self._created or found["created"]
+        return found
 
     async def next_page(self, path: str, items: Sequence[Mapping[str, Any]], field: str) -> str:
         """Return the query string for the page that follows `items`, or an empty string if no more items follow.
@@ -176,7 +182,7 @@ class Visit:
         # Detect an outage by the problems, not by the leader: an isolated node may briefly still act as leader.
         codes = {found.code for found in client.problems()}
         idempotency_key = new_token(self.request)
-        page_forms = PageForms(idempotency_key)
+        page_forms = PageForms(idempotency_key, self._created)
         context |= {
             "here": self.request.path,
             "here_again": str(self.request.rel_url.without_query_params("done")),

@@ -172,10 +172,9 @@ async def check_topic_deletion(request: web.Request, topic: str) -> None:
 
 async def _subscriptions(request: web.Request, topic: str) -> AsyncIterator[SubscriptionInfo]:
     """Yield a topic's subscriptions, whatever the key may see."""
-    timeout_ms = request.config_dict[SETTINGS].request_timeout_ms
     after = ""
     while True:
-        page = (await router_of(request).submit(ListSubscriptions(topic, after), timeout_ms=timeout_ms)).outcome
+        page = await _ask_shard(request, topic, ListSubscriptions(topic, after))
         if isinstance(page, Refused) or not page.subscriptions:
             return
         for each in page.subscriptions:
@@ -206,10 +205,15 @@ async def _files(request: web.Request, topic: str, prefix: str) -> dict[str, lis
 async def _read_shard(request: web.Request, name: str, query: Returns[OutcomeT]) -> OutcomeT:
     """Run a query in the shard of `name`, which also has all resources that refer to it, whatever the key may see."""
     router = router_of(request)
-    timeout_ms = request.config_dict[SETTINGS].request_timeout_ms
-    shard = router.routes.shard_of(name)
-    part = ListPart(len(router.shard_map.steps), cast("Listing", query), shard)
-    outcome: OutcomeT | Refused = (await router.submit_to(shard, part, timeout_ms=timeout_ms)).outcome
+    part = ListPart(len(router.shard_map.steps), cast("Listing", query), router.routes.shard_of(name))
+    outcome: OutcomeT | Refused = await _ask_shard(request, name, part)
     if isinstance(outcome, Refused):
         raise refused(outcome)
     return outcome
+
+
+async def _ask_shard(request: web.Request, name: str, query: Returns[OutcomeT]) -> OutcomeT | Refused:
+    """Submit a query to the shard of `name` without checking rights. Reveal only counts of what the key may not see."""
+    router = router_of(request)
+    timeout_ms = request.config_dict[SETTINGS].request_timeout_ms
+    return (await router.submit_to(router.routes.shard_of(name), query, timeout_ms=timeout_ms)).outcome

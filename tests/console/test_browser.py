@@ -23,6 +23,8 @@ PAGES = (
     "/queues/jobs/flow",
     "/queues/jobs/consumers",
     "/queues/jobs/settings",
+    "/queues/jobs/purge",
+    "/queues/dead/delete",
     "/queues/jobs/push",
     "/queues/jobs/messages/2",
     "/queues/jobs/send?like=2",

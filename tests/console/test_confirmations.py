@@ -72,6 +72,7 @@ async def test_selected_row_that_has_changed_is_skipped_and_reported(visitor):
         (f"{PAGE}/purge", None, "purge"),
         (f"{PAGE}/delete", None, "delete"),
         (f"{PAGE}/send", None, "send"),
+        (PAGE, None, "pause"),
         (f"{PAGE}/messages/1", None, "cancel"),
         ("/dead-letters/jobs", None, "start"),
         (PAGE, {"do": "delete", "m.1": "on"}, "delete-confirmed"),
