@@ -23,7 +23,7 @@ class Preview(NamedTuple):
 
     @classmethod
     def of(cls, queue: QueueOut, as_of: str | None = None, dependents: Sequence[Dependents] = ()) -> Preview:
-        """Return the preview of a queue as it was read."""
+        """Return the preview that covers the messages of `queue`."""
         return cls(queue["last_id"], as_of, dependents)
 
     @classmethod
