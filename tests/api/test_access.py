@@ -340,6 +340,20 @@ def test_operations_reach_the_cluster_only_through_authorization() -> None:
     assert submitting <= entry_points | {"console/sign_outs.py"}  # which is a part of authentication
 
 
+def test_routes_that_submit_without_a_check_of_rights_are_listed() -> None:
+    """A route that takes the router from its request must itself keep what the key may not see out of its response."""
+    api = Path(access.__file__).parents[1]
+    unchecked = re.compile(r"\.submit_to\(|router_of\(request\)\.submit\(")
+    assert {str(path.relative_to(api)) for path in api.rglob("*.py") if unchecked.search(path.read_text())} == {
+        "native/admin/removed_rights.py",  # only admins reach it
+        "native/deletions.py",  # reveals only how many hidden resources a deletion would affect
+        "native/losses.py",  # checks the right first
+        "native/messages/tasks.py",  # checks the right first
+        "native/queue_defaults.py",  # reads only the level
+        "native/stored_responses.py",  # the key is derived from the caller
+    }
+
+
 # --- how fresh the keys are -------------------------------------------------------------------------------------------
 
 
