@@ -4,7 +4,7 @@ A *submission* is a form's path and all of its fields, from one access key. A fo
 submission. The field `once` is a token with the time and a random number, which only the browser knows.
 
 The first request claims the submission in shard 0, and stores its response there. A repetition waits for that response.
-Both are idempotency records, so they expire. A form whose token is older than such a record may get is not handled.
+Both are idempotency records, so they expire. A form is refused if its token is so old that they may have expired.
 A refused form stores no response, and is handled again.
 """
 
@@ -33,6 +33,7 @@ from trimaran.storage.levels import STORED_RESPONSES_LEVEL
 from trimaran.storage.limits import KEY_WINDOW_MIN_MS
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.responses import StoredResponse, StoreResponse
+from trimaran.storage.rights import Need, Right
 
 WAIT_S = 30.0
 """How long a repetition waits for the first response. It then assumes that the first gateway has died, and handles the
@@ -49,6 +50,7 @@ REPEATED = ".again"
 """The suffix that marks the query parameter `done` of such a repetition."""
 _DONE = re.compile(r"[?&]done=[\w-]+")
 _TOKEN_TIME = re.compile(r"^([0-9]{1,12})\.")
+_CHANGING_RIGHTS = (Right.SEND, Right.MANAGE, Right.ADMINISTER)
 _FAILED = StoredResponse(0, b"")
 
 
@@ -77,6 +79,8 @@ class Submission:
 
     async def respond(self, handle: Callable[[], Awaitable[web.Response]]) -> web.Response:
         """Return the first response, or else call `handle`. Raises `Problem` and `ClusterError`."""
+        if not any(self._grant.allows(Need(right)) for right in _CHANGING_RIGHTS):
+            return await handle()  # a key that can change nothing must not fill the log either
         # Without a stored response, only the API's idempotency keys protect a form.
         if self._grant.error is not None or self._request.app[CLIENT].level_for("") < STORED_RESPONSES_LEVEL:
             if self._is_old():

@@ -24,7 +24,7 @@ from trimaran.api.console.templates import DIRECTORY
 from trimaran.storage.operations.entry import is_query
 from trimaran.storage.operations.responses import StoreResponse
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)
@@ -88,6 +88,7 @@ async def seen(node, path, field=None):
     return reduce(getitem, field.split("."), document) if field else document
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", CASES)
 async def test_form_that_is_submitted_twice_acts_once(name, audited):
     case = CASES[name]
@@ -113,6 +114,7 @@ async def test_form_that_is_submitted_twice_acts_once(name, audited):
         assert effects(node, audited) == once
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("name", "change"),
     [
@@ -133,6 +135,7 @@ async def test_form_keeps_a_change_that_was_made_after_it_was_loaded(name, chang
         assert await seen(node, change.seen_at or change.path, change.field) == theirs, page.text
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", [name for name, case in CASES.items() if not isinstance(case.arrival, str)])
 async def test_form_spares_the_messages_that_arrive_after_its_preview(name):
     async with cluster_for(CASES[name]) as (node, _):
@@ -174,4 +177,6 @@ async def test_every_form_has_a_case():
         if template.name != "forms.html":
             source = template.read_text(encoding="utf-8")
             assert 'method="post"' not in source, f"{template.name} must use the macro"
-            assert template.name in templates or set(named.findall(source)) <= names, template.name
+            assert (
+                template.name in templates or set(named.findall(re.sub(r'forms.form.*"get"', "", source))) <= names
+            ), template.name

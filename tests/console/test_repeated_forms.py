@@ -20,6 +20,7 @@ from trimaran.api.console import submissions
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.limits import KEY_WINDOW_MIN_MS, KEY_WINDOW_MS
 from trimaran.storage.operations.access_keys import CreateAccessKey
+from trimaran.storage.operations.messages import CancelMessage
 from trimaran.storage.operations.responses import StoreResponse
 from trimaran.storage.operations.send import Send
 
@@ -31,6 +32,10 @@ async def bodies(node):
     found = await ask(node, "GET", "/v1/queues/jobs/browse?state=all")
     paths = [f"/v1/queues/jobs/messages/{each['message_id']}" for each in found["messages"]]
     return sorted([(await ask(node, "GET", path))["body"] for path in paths])
+
+
+async def is_empty(node):
+    return not (await ask(node, "GET", "/v1/queues/jobs"))["ready"]
 
 
 @asynccontextmanager
@@ -69,12 +74,13 @@ async def test_repeated_form_finishes_although_its_first_connection_was_closed()
         await send(node, "jobs", "a", "b", "c")
         ticked = button(await visitor.get("/queues/jobs"), "Delete selected")
         confirm = button(await ticked.filled(ticked.boxes).press(visitor), "Delete 3")
-        async with slow(node.client, object) as held:
+        async with slow(node.client, CancelMessage) as held:
             first = asyncio.create_task(confirm.press(visitor))
-            await eventually(lambda: held, "the form is being handled")
+            await eventually(lambda: held, "the first message is deleted")
             await abort(first, node)
+        await eventually(lambda: is_empty(node), "the rest is deleted")
         assert "Deleted 3" in (await confirm.press(Visitor(other))).text
-        assert (await bodies(node), node.budget.held) == ([], 0)
+        assert node.budget.held == 0
 
 
 async def test_repeated_form_is_handled_again_if_the_first_gateway_stays_silent(monkeypatch):
@@ -210,3 +216,13 @@ async def test_error_page_shows_a_command_without_backticks():
         make_key(node, OTHER, "secret", "viewer", "mails")
         page = await Visitor(node, Authorization=basic(OTHER, "secret")).get("/queues/jobs")
         assert (page.status, "trimaran keys set" in page.text, "`" in page.text) == (403, True, False)
+
+
+async def test_form_of_a_read_only_key_writes_nothing():
+    async with keyed_gateway() as node:
+        await ask(node, "PUT", "/v1/topics/news", {})
+        make_key(node, ADMIN, "secret", "admin")
+        make_key(node, OTHER, "secret", "viewer")
+        viewer, before = Visitor(node, Authorization=basic(OTHER, "secret")), node.client.store.last_index
+        page = await button(await viewer.get("/topics/news"), "Test").press(viewer)
+        assert (page.status, node.client.store.last_index) == (200, before)
