@@ -140,7 +140,8 @@ class PageForms:
             raise FormNotFoundError
         position = max(candidates, key=likelihood)
         form = self._forms[position]
-        self._forms, self._refusals = [], {position: refusal}
+        self._forms = []
+        self._refusals = {position: refusal}
         problem = form.edits.reword(problem)
         self.invalid = _invalid_field(form, Refusal(problem, typed))
         self.has_compact_error = form.is_compact

@@ -70,9 +70,10 @@ async def post(visit: Visit) -> web.Response:
     queue = await visit.get(path_of(name), returns=QueueOut)
     edits = Edits(fields.field_texts(_texts(queue["settings"])), visit.form)
     changes = edits.changes()
-    # Saving starts from the reviewed values, so that a repeated form makes the same request.
-    before, changes = (edits.seen, edits.edited) if do == "save" else (dict(edits.current), changes)
-    differences = _differences(queue, before, changes)
+    if do == "save":  # start from the reviewed values, so that a repeated form makes the same request
+        differences = _differences(queue, edits.seen, edits.edited)
+    else:
+        differences = _differences(queue, dict(edits.current), changes)
     new = {each.name: fields.value_of(each.name, each.new) for each in differences}
     loss = ""
     # A form is `unreviewed` if its page showed no loss, as with the Undo button. If saving it would drop messages, show
@@ -106,8 +107,8 @@ def _carried_fields(differences: list[Difference]) -> dict[str, str]:
     """Return the hidden fields with which the review page submits `differences` as edits of the form."""
     carried: dict[str, str] = {}
     for name, old, new in differences:
-        before, after = fields.field_texts({name: old}), fields.field_texts({name: new})
-        for field, text in after.items():
+        before = fields.field_texts({name: old})
+        for field, text in fields.field_texts({name: new}).items():
             if text != before[field]:
                 carried |= {f"was.{field}": before[field], field: text}
     return carried

@@ -16,8 +16,7 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import AccessKey
 from trimaran.api.console.api_calls import call_api
 from trimaran.api.console.api_calls import path_of as path_of
-from trimaran.api.console.form_state import FormNotFoundError, PageForms, Refusal
-from trimaran.api.console.refused_forms import show_refusal
+from trimaran.api.console.form_state import PageForms, Refusal
 from trimaran.api.console.submissions import REPEATED, new_token
 from trimaran.api.console.templates import generate
 from trimaran.api.gateway.context import CLIENT
@@ -181,8 +180,7 @@ class Visit:
         cluster = client.status()
         # Detect an outage by the problems, not by the leader: an isolated node may briefly still act as leader.
         codes = {found.code for found in client.problems()}
-        idempotency_key = new_token(self.request)
-        page_forms = PageForms(idempotency_key, self._created)
+        page_forms = PageForms(new_token(self.request), self._created)
         context |= {
             "here": self.request.path,
             "here_again": str(self.request.rel_url.without_query_params("done")),
@@ -197,16 +195,12 @@ class Visit:
             "shard_of": self.shard_of,
             "done": None if self.request.method == "POST" else confirmation(self.request.query.get("done", "")),
             "is_stale": self.is_stale,
-            "idempotency_key": idempotency_key,
             "page_forms": page_forms,
         }
         text = await generate(template, context)
         if self.refusal is not None:
-            try:
-                page_forms.refuse(self.refusal, self.request.method)
-                text = await generate(template, context)
-            except FormNotFoundError:
-                text = show_refusal(text, self.refusal)
+            page_forms.refuse(self.refusal, self.request.method)
+            text = await generate(template, context)
             status = self.refusal.problem.status
         if root := relative_root(self.request):
             text = _LINK.sub(rf"\g<1>{root}", text)

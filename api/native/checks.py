@@ -20,8 +20,8 @@ from trimaran.api.aws.sqs.native_settings import attribute_problems
 from trimaran.api.gateway.submit import router_of, submitter_of
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import SERVER, Problem, refused
-from trimaran.api.http.request import SETTINGS, choice, queue_name, read, respond, wants_msgpack
-from trimaran.api.native.push import OLD_SECRETS_MAX, check_target, current_endpoint, earlier_secrets
+from trimaran.api.http.request import SETTINGS, choice, queue_name, respond, wants_msgpack
+from trimaran.api.native.push import OLD_SECRETS_MAX, current_endpoint, earlier_secrets, read_target
 from trimaran.api.native.push_formats import PushTargetIn, SecretRotationIn
 from trimaran.api.native.queues import read_put
 from trimaran.api.native.quotas import QuotaIn, read_quota
@@ -99,8 +99,7 @@ async def check_push_target(request: web.Request) -> web.Response:
     _require(request, Need(Right.MANAGE, queue_name(request)))
     await _check(request, GetPushTarget(queue_name(request)))
     is_read_only = _is_read_only(request)
-    params = await read(request, PushTargetIn)
-    await check_target(request, params, resolves=not is_read_only)
+    params = await read_target(request, resolves=not is_read_only)
     endpoint = await current_endpoint(request)
     current = _credentials(endpoint.url, endpoint.secret, endpoint.headers) if endpoint else {}
     given = _credentials(params.url, params.secret, params.headers or {})

@@ -24,7 +24,6 @@ from trimaran.api.native.problems.interruptions import stopped_resources
 from trimaran.api.native.push_formats import (
     PushTargetIn,
     PushTargetOut,
-    PushTargetPutIn,
     PushTargetsOut,
     PushTrialIn,
     PushTrialOut,
@@ -57,9 +56,9 @@ TRIAL_TIMEOUT_MS_MAX = 15_000
 
 async def put_push_target(request: web.Request) -> web.Response:
     """Create or change a queue's push target, and make it active. The secret of a new target is returned only here."""
-    params = await read(request, PushTargetPutIn)
-    await check_target(request, params)
-    given = {name: value for name in PushTargetIn.__struct_fields__ if (value := getattr(params, name)) is not UNSET}
+    params = await read_target(request)
+    given = {name: value for name in params.__struct_fields__ if (value := getattr(params, name)) is not UNSET}
+    given.pop("revision", None)
     limits = {name: given.pop(name) for name in ("timeout_ms", "concurrency", "format") if name in given}
     generated = new_secret()
 
@@ -185,8 +184,9 @@ async def current_endpoint(request: web.Request) -> Endpoint | None:
     return _open(request, target) if target else None
 
 
-async def check_target(request: web.Request, params: PushTargetIn, *, resolves: bool = True) -> None:
+async def read_target(request: web.Request, *, resolves: bool = True) -> PushTargetIn:
     """Validate a request that sets a target, and if `resolves`, its URL's addresses. Raises `Problem`."""
+    params = await read(request, PushTargetIn)
     _check_secret(params.secret)
     try:
         check_headers(params.headers or {})
@@ -194,6 +194,7 @@ async def check_target(request: web.Request, params: PushTargetIn, *, resolves: 
         raise invalid("$.headers", str(error), "Correct or remove the header.") from None
     if params.url is not UNSET:
         await _check_url(request, params.url, resolves=resolves)
+    return params
 
 
 async def _check_url(request: web.Request, text: str, *, resolves: bool = True) -> None:
@@ -287,26 +288,27 @@ _TARGET = {
     "format": "body",
     "state": "active",
     "created": AT,
-    "revision": 1,
+    "revision": 1_700_000_000_000,
 }
+_CHANGED = _TARGET | {"revision": 1_700_000_000_001}
 _TRIAL = {"delivered": True, "status": 204, "reason": "HTTP 204 No Content", "duration_ms": 12, "node": "n1"}
 
 ROUTES = Section.PUSH.routes(
     Route("GET", "/v1/push-targets", list_push_targets, Right.LOOK, None, {200: PushTargetsOut}, PAGE),
     Example("/v1/push-targets?limit=10", response={"push_targets": [_TARGET]}),
-    Route("PUT", _PATH, put_push_target, Right.MANAGE, PushTargetPutIn, put_responses(PushTargetOut), [KEY, OWNER]),
+    Route("PUT", _PATH, put_push_target, Right.MANAGE, PushTargetIn, put_responses(PushTargetOut), [KEY, OWNER]),
     Example(
         "/v1/queues/mails/push",
         {"url": PUSH_URL, "concurrency": 20, "headers": {"X-Team": "shop"}},
         201,
-        _TARGET | {"queue": "mails", "secret": PUSH_SECRET},
+        _CHANGED | {"queue": "mails", "secret": PUSH_SECRET},
     ),
     Route("GET", _PATH, get_push_target, Right.MANAGE, None, _ONE, [CONSISTENCY]),
     Example("/v1/queues/hooks/push", response=_TARGET),
     Route("POST", f"{_PATH}/rotate-secret", rotate_push_secret, Right.MANAGE, SecretRotationIn, _ONE, [KEY]),
     Example("/v1/queues/hooks/push/rotate-secret", {"overlap_ms": 3_600_000}),
     Route("POST", f"{_PATH}/resume", resume_push_target, Right.MANAGE, None, _ONE, [KEY]),
-    Example("/v1/queues/hooks/push/resume", response=_TARGET),
+    Example("/v1/queues/hooks/push/resume", response=_CHANGED),
     Route("POST", f"{_PATH}/test", test_push_target, Right.MANAGE, PushTrialIn, {200: PushTrialOut}),
     Example("/v1/queues/hooks/push/test", {"body": "ahoy"}, response=_TRIAL),
     Route("DELETE", _PATH, delete_push_target, Right.MANAGE, None, {204: None}, [KEY, CONFIRM]),

@@ -41,16 +41,11 @@ class PushTargetIn(RequestBody):
     headers: _Headers | UnsetType = UNSET
     format: _Format | UnsetType = UNSET
     secret: _Secret | UnsetType = UNSET
-
-
-class PushTargetPutIn(PushTargetIn):
-    """A push target to set. An omitted field keeps its current value, and a new target needs `url`."""
-
     revision: (
         Annotated[
             int,
             msgspec.Meta(ge=0, le=2**53),
-            describe("Fail unless the target is at this revision. With 0, fail if the queue has a target."),
+            describe("A PUT fails unless the target is at this revision. With 0, it only creates a target."),
         ]
         | UnsetType
     ) = UNSET

@@ -28,7 +28,8 @@ async def test_push_target_is_set_tested_rotated_and_deleted():
             Webhook(PUSH_SECRET).verify(*endpoint.requests[1])
             with pytest.raises(WebhookVerificationError):
                 Webhook(secrets[1]).verify(*endpoint.requests[1])
-            assert mails.set_push_target(headers={}) == mails.push_target() == first | {"header_names": []}
+            changed = mails.set_push_target(headers={})
+            assert changed == mails.push_target() == first | {"header_names": [], "revision": changed["revision"]}
             assert client.push_targets() == [mails.push_target()]
             mails.delete_push_target()
             with pytest.raises(NotFound, match=r"queue\('mails'\).set_push_target"):

@@ -184,5 +184,5 @@ def test_definitions_have_every_field_of_the_api():
     for kind, request in requests.items():
         assert {"labels" if name in ("sns", "tags") else name for name in DEFAULTS[kind]} == set(
             request.__struct_fields__
-        )
+        ) - {"revision"}
     assert {*NESTED_DEFAULTS["message"], "at"} == set(MessageIn.__struct_fields__)
