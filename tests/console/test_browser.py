@@ -114,13 +114,13 @@ async def test_pages_fit_the_viewport_obey_the_csp_and_are_accessible(chromium: 
             await tab.until(f"document.readyState === 'complete' && document.body.innerText.includes('{answer}')")
             found[answer] = await faults(tab)
         await tab.go(f"{url}/access")
-        await tab.run("document.querySelector('[value=create]').click()")
+        await tab.run("document.querySelector('button[value=create]').click()")
         await tab.until("document.readyState === 'complete' && document.activeElement.name === 'roles'")
         found["a refused form"] = await faults(tab)
         assert "status of 400" in tab.errors.pop()
         await tab.go(f"{url}/access")
         await tab.go(await tab.run("document.querySelector('td a').href"))
-        assert await tab.run("document.querySelector('[name=revision]').value") == "0"
+        assert await tab.run("document.querySelector('[name=grants]').value")
         found[KEY_PAGE] = await faults(tab)
         await tab.go(f"{url}/queues/dead")
         for answer in ("retry 1 message?", "Retried 1 of 1"):
