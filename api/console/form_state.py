@@ -124,7 +124,7 @@ class PageForms:
         """End the first pass, so that the second shows the refusal. Raises `FormNotFoundError`."""
         problem, typed = refusal
 
-        # A filter's address has no form name, so its fields must tell.
+        # A filter's address has no form name, so its fields identify it.
         def likelihood(position: int) -> tuple[bool, int]:
             submitted = self._forms[position].labels.keys() & typed.keys()
             return field_of(problem) in submitted, len(submitted)

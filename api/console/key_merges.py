@@ -44,7 +44,7 @@ def _pairs(text: str) -> dict[tuple[str, str], None]:
 
 
 def _may_overlap(one: str, other: str) -> bool:
-    """Whether two patterns may match the same name, as far as their texts before the first wildcard tell."""
+    """Whether two patterns may match the same name, judged by their texts before the first wildcard."""
     (start, star, _), (other_start, other_star, _) = (split_kind(each)[1].partition("*") for each in (one, other))
     if star and other_start.startswith(start):
         return True
