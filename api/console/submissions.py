@@ -26,6 +26,8 @@ from aiohttp import web
 from trimaran.api.access.rights import Grant
 from trimaran.api.access.sealing import Sealer
 from trimaran.api.gateway.context import CLIENT
+from trimaran.api.gateway.submitter import keyed_for
+from trimaran.api.http.idempotency import KeyScope
 from trimaran.api.http.problem import Problem
 from trimaran.api.native.stored_responses import find_response, store_response
 from trimaran.cluster.client.errors import ClusterError
@@ -74,7 +76,7 @@ class Submission:
         self._token = form["once"]
         fields = sorted({**form, "once": _TOKEN_TIME.sub("", self._token)}.items())
         self._secret = hashlib.sha256(msgspec.msgpack.encode([grant.principal, request.path, fields])).digest()
-        self.idempotency_key = self._digest("API").hex()
+        self.idempotency_key = self._digest("API")
         """The key for the API requests of this submission."""
 
     async def respond(self, handle: Callable[[], Awaitable[web.Response]]) -> web.Response:
@@ -123,12 +125,12 @@ class Submission:
         made = _TOKEN_TIME.match(self._token)  # the last release's tokens have no time
         return made is not None and (_now_s(self._request) - int(made[1])) * 1000 >= KEY_WINDOW_MIN_MS
 
-    def _digest(self, purpose: str) -> bytes:
-        return hashlib.blake2b(purpose.encode(), key=self._secret, digest_size=16).digest()
+    def _digest(self, purpose: str) -> str:
+        return hashlib.blake2b(purpose.encode(), key=self._secret, digest_size=16).hexdigest()
 
     def _record(self, purpose: str) -> Keyed:
-        name = self._digest(purpose)
-        return Keyed(name, name, StoreResponse(None), self._grant.owner)
+        key = KeyScope.of_post("/console").request_key(self._digest(purpose), b"")
+        return keyed_for(self._grant, key, StoreResponse(None))
 
     def _encode(self, response: web.Response, now_s: int) -> StoredResponse:
         """Encrypt a response, which may show a secret or a message. Only the submission itself yields the key."""

@@ -17,6 +17,7 @@ from tests.api.wires import ADMIN, OTHER
 from tests.console.form_cases import ALL, CASES, ELSEWHERE, call, populate
 from tests.console.html_forms import button, buttons
 from tests.console.visitor import Visitor
+from tests.waiting import eventually
 from trimaran.api.access.audit import Audit
 from trimaran.api.console import submissions
 from trimaran.api.console.pages import PAGES
@@ -102,13 +103,16 @@ async def test_form_that_is_submitted_twice_acts_once(name, audited):
         assert effects(node, audited) == once
     audited.clear()
     async with cluster_for(case) as (node, other):
-        form, submit = await last_button(node, case), node.client.submit
+        form, submit, claims = await last_button(node, case), node.client.submit, []
 
-        async def interleaving(*arguments, **options):
-            await asyncio.sleep(0.001)
-            return await submit(*arguments, **options)
+        async def overlapping(operation, *arguments, **options):
+            reply = await submit(operation, *arguments, **options)
+            if isinstance(operation.inner, StoreResponse):
+                claims.append(operation)
+                await eventually(lambda: len(claims) > 1, "both requests have arrived")
+            return reply
 
-        node.client.submit = interleaving
+        node.client.submit = overlapping
         one, two = await asyncio.gather(*(form.press(Visitor(each), follow=False) for each in (node, other)))
         assert (one.status, shown(one)) == (first.status, shown(two))
         assert effects(node, audited) == once
