@@ -74,8 +74,8 @@ async def test_audit_covers_sqs_and_the_console() -> None:
         url = (await call("CreateQueue", QueueName="jobs"))["QueueUrl"]
         await call("SendMessage", QueueUrl=url, MessageBody="x")
         visitor = Visitor(node)
-        page = await visitor.get("/queues/jobs/settings")
-        await visitor.send("/queues/jobs/settings", page.form(do="purge") | {"name": "jobs"})
+        page = await visitor.get("/queues/jobs/purge")
+        await visitor.send("/queues/jobs/purge", page.form(do="purge") | {"name": "jobs"})
         assert await changes(node) == [("", "SQS CreateQueue", "jobs", ""), ("", "purge queue", "jobs", "")]
 
 

@@ -192,10 +192,10 @@ async def test_edit_takes_effect_once_and_is_audited(site):
 
 async def test_console_describes_and_edits_a_key_unless_its_form_is_outdated(site):
     visitor, path = Visitor(site.node, **AS_ADMIN), f"/access/{KEY}"
-    form = (await visitor.get(path)).form(revision="0") | {"grants": "producer:topics/a", "trusts": NARROW}
+    form = (await visitor.get(path)).form(do="save") | {"grants": "producer:topics/a", "trusts": NARROW}
     page = await visitor.send(path, form)
     assert 'and ref is "main" can get this key. On topics named a, it sends and publishes.' in page.text
-    assert (await visitor.send(path, form | {"once": "another"})).status == 409
+    assert (await visitor.send(path, form | {"grants": "viewer:b"})).status == 409
 
 
 @pytest.mark.parametrize("level", [12, 13])

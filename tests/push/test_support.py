@@ -8,6 +8,7 @@ from aiohttp import web
 
 from tests.api.keys import basic
 from tests.api.validated_requests import ask
+from tests.console.html_forms import button
 from tests.console.visitor import Visitor
 from trimaran import AsyncClient
 from trimaran.api.push.failed_responses import PREFIX
@@ -129,7 +130,8 @@ async def test_retry_now_retries_each_waiting_message_once_and_no_delayed_send(n
     assert counts == [599, 599]
     hook.respond = lambda *_: 200
     visitor = Visitor(node)
-    await visitor.send("/queues/jobs/push", (await visitor.get("/queues/jobs/push")).form(do="retry-now"))
+    preview = await button(await visitor.get("/queues/jobs/push"), "Retry all now").press(visitor)
+    await button(preview, "Retry 599").press(visitor)
     await node.until(ready=0, leased=0, delayed=2)
     assert [each.headers["trimaran-attempt"] for each in hook.posts] == ["1"] * 600 + sorted("234" * 599)
     assert (await ask(node, "POST", "/v1/queues/none/retry-now")).status == 404
