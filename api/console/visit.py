@@ -58,7 +58,7 @@ class Page(NamedTuple):
     is_public: bool = False
     """Whether the page is available without signing in."""
     is_open_to: Callable[[Visit], Awaitable[bool]] | None = None
-    """Tells whether a submitted form is handled as if the cluster had no access keys."""
+    """Returns whether a submitted form is handled as if the cluster had no access keys."""
 
 
 class Visit:

@@ -244,7 +244,7 @@ CASES = {
         ONE_MESSAGE,
         start_failing,
     ),
-    "cancel a workflow": Case(WORKFLOW, ["Cancel this workflow"], "nobody can edit a workflow", prepare=start_failing),
+    "cancel a workflow": Case(WORKFLOW, ["Cancel this workflow"], "a workflow cannot be edited", prepare=start_failing),
     "redrive": Case(REDRIVE, ["Redrive all"], [RETRIED], another_dies),
     "redrive in place": Case(
         "/dead-letters/local", ["Redrive all"], [RETRIED_HERE], older_one_dies, with_local_dead_letters

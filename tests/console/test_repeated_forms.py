@@ -152,13 +152,13 @@ async def test_stored_response_is_unreadable_and_belongs_to_one_access_key():
 
 
 @pytest.mark.parametrize("level", [12, 13])
-async def test_first_key_reaches_its_creator_and_nobody_else(level):
+async def test_first_key_reaches_its_creator_and_no_other_visitor(level):
     client = FakeClient()
     client.store = at_level(MemoryStore(), level)
     async with keyed_gateway(client=client) as node, keyed_gateway(client=client) as other:
-        creator, stranger = Visitor(node), Visitor(other)
+        creator, rival = Visitor(node), Visitor(other)
         form = button(await creator.get("/access"), "Create the first key", note="mine")
-        strangers = button(await stranger.get("/access"), "Create the first key", note="mine")
+        rivals_form = button(await rival.get("/access"), "Create the first key", note="mine")
         async with slow(client, CreateAccessKey) as held:
             first = asyncio.create_task(form.press(creator))
             await eventually(lambda: held, "the key is created")
@@ -169,11 +169,11 @@ async def test_first_key_reaches_its_creator_and_nobody_else(level):
         signed_in = Visitor(node, Cookie=cookie)
         assert f"{key_id} you" in (await signed_in.get("/access")).text
         assert secret in (await form.press(signed_in)).text
-        for refused in (strangers, form.filled({"note": "changed"})):
-            assert (await refused.press(stranger)).url.startswith("/console/sign-in")
+        for refused in (rivals_form, form.filled({"note": "changed"})):
+            assert (await refused.press(rival)).url.startswith("/console/sign-in")
         assert len((await ask(node, "GET", "/v1/keys", Authorization=basic(key_id, secret)))["keys"]) == 1
         client.pass_time(KEY_WINDOW_MS + 1)
-        assert secret not in (await form.press(signed_in)).text + (await form.press(stranger)).text
+        assert secret not in (await form.press(signed_in)).text + (await form.press(rival)).text
 
 
 async def test_first_key_is_shown_after_an_unknown_outcome():

@@ -80,7 +80,7 @@ async def test_console_confirms_no_loss_that_its_review_did_not_show(operator):
     operator.node.client.pass_time(3_600_000)
     (shown,) = (each for each in review.forms if "retention_ms" in each)
     expired = await visitor.send("/queues/a/settings", shown | {"do": "save"})
-    assert (expired.status, expired.form(do="review")["retention_ms"]) == (410, "150m")
+    assert (expired.status, expired.form(do="review")["retention_ms"]) == (410, "150 min")
     shown["once"] = expired.form(do="review")["once"]  # the page's script would have kept the token current
     assert LOSS in (await visitor.send("/queues/a/settings", shown | {"do": "save"})).text
     assert await remaining(operator) == 42
