@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 from urllib.parse import quote
 
@@ -11,6 +11,7 @@ from trimaran.api.console.visit import Visit, path_of
 from trimaran.api.http.problem import Problem
 from trimaran.api.native.deletions import Dependents
 from trimaran.api.responses import QueueOut
+from trimaran.storage.base.wording import counted
 
 
 class Preview(NamedTuple):
@@ -20,17 +21,20 @@ class Preview(NamedTuple):
     as_of: str | None = None
     """The boundary that the API's dry run returned. There is none below level 13."""
     dependents: Sequence[Dependents] = ()
+    messages: int | None = None
+    """The number that was shown, if it was exact. Without `as_of`, the action must count again."""
 
     @classmethod
-    def of(cls, queue: QueueOut, as_of: str | None = None, dependents: Sequence[Dependents] = ()) -> Preview:
+    def of(cls, queue: QueueOut, dependents: Sequence[Dependents] = ()) -> Preview:
         """Return the preview that covers the messages of `queue`."""
-        return cls(queue["last_id"], as_of, dependents)
+        return cls(queue["last_id"], dependents=dependents)
 
     @classmethod
     def confirmed(cls, visit: Visit, dependents: Sequence[Dependents] = ()) -> Preview:
         """Return the submitted preview. Raises `Problem` for `dependents` that it lacked."""
         form = visit.form
-        preview = cls(read_number(form, "last_id"), form.get("as_of") or None, dependents)
+        messages = read_number(form, "messages") if "messages" in form else None
+        preview = cls(read_number(form, "last_id"), form.get("as_of") or None, dependents, messages)
         if not _identifiers(dependents) <= set(form.get("dependents", "").split()):
             raise outdated("More depends on the queue than the confirmation showed.")
         return preview
@@ -39,7 +43,13 @@ class Preview(NamedTuple):
     def fields(self) -> dict[str, object]:
         """The hidden fields of the confirmation's form."""
         dependents = " ".join(sorted(_identifiers(self.dependents))) or None
-        return {"last_id": self.last_id, "as_of": self.as_of, "dependents": dependents}
+        messages = None if self.as_of else self.messages
+        return {"last_id": self.last_id, "as_of": self.as_of, "dependents": dependents, "messages": messages}
+
+    async def require_same_count(self, count: Callable[[], Awaitable[int]]) -> None:
+        """Raise `Problem` if no boundary keeps out the messages that have begun to match, and their number differs."""
+        if self.messages is not None and (now := await count()) != self.messages:
+            raise outdated(f"The page showed {counted(self.messages, 'message')}, but the number is now {now:,}.")
 
 
 async def read_queue(visit: Visit) -> QueueOut:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from hashlib import sha256
 
 from aiohttp import web
 
 from trimaran.api.console.display.setting_fields import text_of
 from trimaran.api.console.edits import Edits
 from trimaran.api.console.forms import read_number
+from trimaran.api.console.preview import outdated
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, SETTINGS, too_large
@@ -45,6 +47,8 @@ async def post(visit: Visit) -> web.Response:
     path = path_of(visit.path_params["queue"], "push")
     here = visit.request.path
     form = visit.form
+    if "shown_url" in form and (target := await _find(visit)) and _digest(target) != form["shown_url"]:
+        raise outdated("The push target has another URL than this page showed.")
     match form.get("do"):
         case "save":
             target = await _save(visit, path)
@@ -64,6 +68,11 @@ async def post(visit: Visit) -> web.Response:
             await visit.call("DELETE", path)
             return visit.redirect(here, "push-deleted")
     raise invalid("do", "unknown action", "Use one of the page's buttons.")
+
+
+def _digest(target: PushTargetOut) -> str:
+    """Identify a target by its URL, without repeating that in the page."""
+    return sha256((target["url"] or "").encode()).hexdigest()[:16]
 
 
 async def _save(visit: Visit, path: str) -> PushTargetOut:
@@ -132,6 +141,7 @@ async def _render(
         queue=await visit.get(path_of(visit.path_params["queue"]), returns=QueueOut),
         target=target,
         edits=_edits(target, form),
+        shown={"shown_url": _digest(target)} if target else {},
         trial_body=visit.form.get("body", PushTrialIn().body),
         trial=trial,
         is_off=not visit.request.app[SETTINGS].push_allow,

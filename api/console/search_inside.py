@@ -20,7 +20,7 @@ from trimaran.storage.queries.workflows import LIST_MAX
 from trimaran.storage.rights import Right
 
 SEARCH_S = 3.0
-PLACES_MAX = 200
+PLACES_MAX = 999
 """One request stops after this time, or after this many queues and topics. The user can then continue."""
 SHOWN_MAX = 20
 """The number of messages, workflows and subscriptions that are shown for one queue or topic."""

@@ -44,7 +44,10 @@ async def show(visit: Visit) -> web.Response:
     like = visit.form.get("like") or visit.request.query.get("like", "")
     try:
         message = await _original(visit, queue, like)
-    except Problem:
+    except Problem as problem:
+        if visit.refusal is None and problem.slug == "message-not-found":
+            remedy = "If you have just replaced it, the copy was sent."
+            raise Problem(404, problem.slug, "The original has left its queue", str(problem), remedy=remedy) from None
         if visit.refusal is None or "body" not in visit.form:
             raise
         # The user was editing a copy of a message, and the original message is no longer in its queue. Show the form

@@ -106,7 +106,7 @@ async def test_pages_fit_the_viewport_obey_the_csp_and_are_accessible(chromium: 
             found[path] = await faults(tab)
         for path, field, answer in (
             ("/queues/jobs/settings", "attempts_max", "Keep editing"),
-            ("/access", "note", "Copy it"),
+            ("/access", "note", "TRIMARAN_KEY="),
         ):
             await tab.go(url + path)
             await tab.run(f"document.querySelector('[name={field}]').focus()")
