@@ -77,7 +77,7 @@ async def shows(tab: Tab, text: str) -> None:
     """Wait for a page with this text. A page with an unexpected warning ends the wait, and fails the test."""
     has_text = f"document.body.innerText.includes({text!r})"
     await tab.until(
-        f"document.readyState === 'complete' && ({has_text} || !!document.querySelector('.banner.warning'))"
+        f"document.readyState === 'complete' && ({has_text} || !!document.querySelector('#page .banner.warning'))"
     )
     assert text in await tab.run("document.body.innerText")
 
