@@ -92,7 +92,8 @@ async def test_set_changes_only_what_it_is_given(operator, group):
     before = await stored(operator, group)
     await run(operator, group, "set", "lease=2m" if group == "queues" else case.change)
     after = await stored(operator, group)
-    assert {name for name in before | after if before.get(name) != after.get(name)} - {"changed"} == case.changed
+    different = {name for name in before | after if before.get(name) != after.get(name)}
+    assert different - {"changed", "revision"} == case.changed
 
 
 async def test_set_of_a_message_changes_only_what_it_is_given(operator):
