@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterator
 from functools import cache
 from types import NoneType, UnionType
 from typing import Any, TypeVar, get_args, get_origin
-from urllib.parse import parse_qsl
 from xml.sax.saxutils import escape
 
 import msgspec
@@ -25,12 +24,13 @@ from msgspec.structs import FieldInfo
 
 from trimaran.api.aws.errors import AwsError, common
 from trimaran.api.aws.shapes.common import Entries, Flat, Shape
+from trimaran.api.input.forms import parse_form
 
 PARAMETERS_MAX = 10_000
 """Maximum number of parameters in a request. Ten messages with ten attributes each need a tenth of this."""
 FORM_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum size of a form. It fits the largest batch, 1 MiB, with every byte encoded as %XX. Parsing takes 0.13 s per
-MiB, so the gateway parses large forms in a helper process.
+"""Maximum size of a form. It fits the largest batch, 1 MiB, with every byte encoded as %XX. The gateway parses
+large forms in a helper process.
 """
 _DEPTH_MAX = 8
 """Maximum number of dots at which a parameter name is split. No shape is nested more deeply."""
@@ -58,14 +58,7 @@ def parameters(*encoded: bytes) -> dict[str, str]:
         raise common("RequestEntityTooLargeException", detail)
     try:
         for text in encoded:
-            pairs = parse_qsl(
-                text.decode("ascii"),
-                keep_blank_values=True,
-                encoding="utf-8",
-                errors="strict",
-                max_num_fields=PARAMETERS_MAX,
-            )
-            found.update(pairs)
+            found |= parse_form(text.decode("ascii"), PARAMETERS_MAX, "strict")
     except ValueError:
         raise common("SerializationException", "The parameters cannot be parsed. Send them URL-encoded.") from None
     return found

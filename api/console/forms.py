@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from urllib.parse import parse_qsl
-
 import msgspec
 from aiohttp import web
 
 from trimaran.api.http.decoder import DECODER, INLINE_BYTES
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import read_bytes
+from trimaran.api.input.forms import parse_form
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 
 FIELDS_MAX = 150
@@ -23,7 +22,7 @@ UNENCODABLE = "a value is too large, too deeply nested, or not valid text"
 async def read_form(request: web.Request, *, is_authenticated: bool) -> dict[str, str]:
     """Read and parse the request's form. Raises `Problem` and `ClusterError`."""
     data = await read_bytes(request, OPERATION_BYTES_MAX if is_authenticated else ANONYMOUS_BYTES_MAX)
-    if len(data) <= INLINE_BYTES // 4:  # parsing takes about 1 µs per escaped character
+    if len(data) <= INLINE_BYTES:
         return fields_of(data)
     return await request.app[DECODER].read(request, dict[str, str], fields_of, data)
 
@@ -31,7 +30,7 @@ async def read_form(request: web.Request, *, is_authenticated: bool) -> dict[str
 def fields_of(data: bytes) -> dict[str, str]:
     """Parse a URL-encoded form into its fields. Raises `Problem`."""
     try:
-        return dict(parse_qsl(data.decode(errors="replace"), keep_blank_values=True, max_num_fields=FIELDS_MAX))
+        return parse_form(data.decode(errors="replace"), FIELDS_MAX, "replace")
     except ValueError:
         raise invalid("$", "this form has too many fields", "Submit a form from the console.", FIELDS_MAX) from None
 
