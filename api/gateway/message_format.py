@@ -42,6 +42,7 @@ BODY_JSON_NESTING_MAX = 60
 response.
 """
 _PIECE_BYTES = 64 * 1024
+_NEITHER_BRACKET_NOR_QUOTE = bytes(set(range(256)) - set(b'[]{}"'))
 
 Attributes = Annotated[
     dict[str, str | int | float | bool],
@@ -314,20 +315,23 @@ async def unquote_json(messages: list[dict[str, Any]]) -> None:
             with suppress(msgspec.DecodeError, RecursionError):
                 data = message["body"].encode()
                 value = msgspec.json.decode(data, type=msgspec.Raw)
-                if _opened(data) <= BODY_JSON_NESTING_MAX or not await _nests_too_deeply(data):
+                if not await _nests_too_deeply(data):
                     message["body_json"] = value
                     del message["body"]
 
 
 async def _nests_too_deeply(data: bytes) -> bool:
     """Check the depth of a JSON text piece by piece, yielding to the event loop in between."""
-    data = without_escapes(data)
+    data = (without_escapes(data) if b"\\" in data else data).translate(None, _NEITHER_BRACKET_NOR_QUOTE)
+    if _opened(data) <= BODY_JSON_NESTING_MAX:
+        return False
     depth = 0
     quotes = 0
     for start in range(0, len(data), _PIECE_BYTES):
         if time_slice.is_used_up():
             await time_slice.wait_for_next()
-        parts = data[start : start + _PIECE_BYTES].split(b'"')
+        # Adjacent quotes have no bracket between them. Removing them leaves every bracket inside or outside a string.
+        parts = data[start : start + _PIECE_BYTES].replace(b'""', b"").split(b'"')
         bare = b"".join(parts[quotes % 2 :: 2])
         if depth + nesting(bare) > BODY_JSON_NESTING_MAX:
             return True

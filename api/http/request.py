@@ -18,6 +18,7 @@ from multidict import CIMultiDict
 from trimaran.api.http.deadline import Deadline, client_timeout
 from trimaran.api.http.decoder import DECODER, INLINE_BYTES, is_slow_to_decode
 from trimaran.api.http.encoder import ChunkedJson
+from trimaran.api.http.json_bodies import without_json_bodies
 from trimaran.api.http.lone_surrogates import decode_repaired
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.negotiation import quality
@@ -233,7 +234,10 @@ def parse_as(data: bytes, name: str, form: str) -> msgspec.Struct:
 
 
 def parse(data: bytes, kind: type[_W], form: str = JSON) -> _W:
-    """Decode `data` as a `kind`, and reject duplicate JSON members. Empty data counts as {}. Raises `Problem`."""
+    """Decode `data` as a `kind`. Empty data counts as {}. Raises `Problem`.
+
+    Duplicate JSON members are rejected, except inside a message's body.
+    """
     if not data:
         return _decoded(b"{}", kind, msgspec.json)
     if form == MSGPACK:
@@ -244,7 +248,7 @@ def parse(data: bytes, kind: type[_W], form: str = JSON) -> _W:
     if (colons := data.count(b":")) > 1:
         members = decoded.members() if isinstance(decoded, RequestBody) else 1
         if colons > members and _may_repeat_members(data, members):
-            _refuse_repeated_members(data)
+            _refuse_repeated_members(data, members)
     return decoded
 
 
@@ -317,8 +321,11 @@ def _may_repeat_members(data: bytes, members: int) -> bool:
     return colons > members or b'\\\\":' in data
 
 
-def _refuse_repeated_members(data: bytes) -> None:
+def _refuse_repeated_members(data: bytes, members: int) -> None:
     try:
+        data = without_json_bodies(data)
+        if data.count(b":") <= members:
+            return
         # Leave numbers as strings: their values do not matter here, and Python refuses to parse very long integers.
         json.loads(data, object_pairs_hook=_refuse_repeated, parse_int=str, parse_float=str)
     except RecursionError:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from random import Random
 from typing import Any
 
 import msgspec
@@ -10,11 +11,18 @@ import pytest
 
 from tests.api.fake_client import Gateway, gateway
 from tests.api.validated_requests import ask
+from trimaran.api.gateway import message_format
 from trimaran.api.http.decoder import VALUES_MAX
+from trimaran.api.http.request import parse
+from trimaran.api.native.messages.send import SendIn
+from trimaran.api.native.messages.transactions import TransactionIn
+from trimaran.api.native.schedules import ScheduleIn
+from trimaran.api.native.workflows.upload import WorkflowPartIn
 
 QUEUE = "/v1/queues/q"
 VALUES = {
     "object": '{"item": "slööp", "oars": [1, {"a":null}]}',
+    "repeated members": '{"a": 1, "a": {"body_json": {"b": 1, "b": 2}}}',
     "null": "null",
     "text": '"a \\"text\\""',
     "numbers": "[1.10, 1e400, 123456789012345678901234567890]",
@@ -49,6 +57,37 @@ async def test_json_body_is_returned_unchanged(node: Gateway, value: str) -> Non
     messages = msgspec.json.decode(answer, type=dict[str, msgspec.Raw])["messages"]
     (message,) = msgspec.json.decode(messages, type=list[dict[str, msgspec.Raw]])
     assert (bytes(message["body_json"]).decode(), "body" in message) == (value, False)
+
+
+@pytest.mark.parametrize(
+    ("kind", "request_text"),
+    [
+        (SendIn, '{"body_json" : %s, "attributes": {"body_json": "a:b"}}'),
+        (SendIn, '{"messages": [{"body_json": %s}, {"body_json": 1}, {"body": "a"}, {"body_json": [{"c":1,"c":1}]}]}'),
+        (TransactionIn, '{"sends": [{"queue": "q", "messages": [{"body_json": %s}]}]}'),
+        (ScheduleIn, '{"queue": "q", "every_ms": 1000, "message": {"body_json": %s}}'),
+        (WorkflowPartIn, '{"nodes": [{"queue": "q", "message": {"body_json": %s}}]}'),
+    ],
+)
+def test_every_request_keeps_repeated_members_inside_a_json_body(kind: type, request_text: str) -> None:
+    body = VALUES["repeated members"]
+    assert repr(body) in repr(parse((request_text % body).encode(), kind))
+
+
+async def test_depth_check_agrees_with_the_depth_of_random_documents(monkeypatch: pytest.MonkeyPatch) -> None:
+    rng = Random(1)
+    monkeypatch.setattr(message_format, "_PIECE_BYTES", 7)
+
+    def text() -> str:
+        return "".join(rng.choices('[]{}"\\a', k=rng.randrange(4)))
+
+    for depth in [59, 60, 61, 62] * 25:
+        value: Any = text()
+        for _ in range(depth):
+            value = rng.choice([[text(), value, text()], {text(): value}])
+        message = {"body": msgspec.json.encode(value).decode(), "attributes": {}}
+        await message_format.unquote_json([message])
+        assert ("body_json" in message) == (depth <= 60)
 
 
 async def test_non_json_body_stays_a_string_and_cannot_forge_members(node: Gateway) -> None:
@@ -111,6 +150,11 @@ async def test_json_body_is_labelled_and_keeps_its_label_when_the_attributes_are
         (b'{"body": "x", "body_json": 1}', "only one of"),
         (b'{"body_base64": "eA==", "body_json": 1}', "only one of"),
         (b'{"body_json": 1, "body_json": 2}', "occurs twice"),
+        (b'{"body_json": {"a": 1}, "body_json": {"a": 1}}', "'body_json' occurs twice"),
+        (b'{"body_json": [1], "body\\u005fjson": [2]}', "'body_json' occurs twice"),
+        (b'{"body_json": {"a": 1}, "attributes": {"b": 1, "b": 2}}', "'b' occurs twice"),
+        (b'{"messages": [{"body_json": {"a": 1}}, {"body_json": [], "key": "a", "key": "b"}]}', "'key' occurs twice"),
+        pytest.param(b'{"body_json": %s}' % (b'{"a":[' * 20_000 + b"]}" * 20_000), "deep", id="too deep"),
         (b'{"body_json": 1, "messages": [{"body": "x"}]}', "the fields of a single message"),
         (b'{"body_json": "\xff"}', "utf-8"),
     ],
