@@ -284,7 +284,8 @@ def main() -> None:
         "disk": lambda name, rounds: run_on_disk(*ENTRIES[name], rounds),
     }
     if len(sys.argv) == 4:
-        runs[sys.argv[1]](sys.argv[2], int(sys.argv[3]))
+        with patch("trimaran.api.access.checks.peer_uid", lambda _: 0):  # a fake socket has no user
+            runs[sys.argv[1]](sys.argv[2], int(sys.argv[3]))
         return
     if shutil.which("valgrind") is None:
         raise SystemExit("valgrind is not installed. Run: apt-get install valgrind")
