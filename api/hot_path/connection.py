@@ -20,15 +20,17 @@ from trimaran.api.aws.protocols import new_request_id
 from trimaran.api.gateway.batcher import Batcher, Part
 from trimaran.api.hot_path import native, sqs
 from trimaran.api.hot_path.cached_route import CachedRoute, Content, Layout
-from trimaran.api.hot_path.header_templates import HEAD_BYTES_MAX, KnownHead, RouteCache, is_exactly
+from trimaran.api.hot_path.header_templates import KnownHead, RouteCache, is_exactly
 from trimaran.api.http.connection import Connection
+from trimaran.api.http.decoder import INLINE_BYTES
+from trimaran.api.http.encoder import WRITE_BYTES
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.http.meter import ABANDONED, PROBLEM
 from trimaran.api.http.server import GuardedServer
 from trimaran.cluster.runtime.time_slices import time_slice
 
 BODY_WAIT_S = 0.05
-"""How long the hot path waits for a body that is sent after its head, as by urllib3. Then aiohttp takes over."""
+"""How long the hot path waits for the rest of a body that does not arrive with its head. Then aiohttp takes over."""
 HEADERS_MAX = 40
 """Most headers of a head that is worth caching."""
 _log = structlog.get_logger()
@@ -60,7 +62,7 @@ class HotConnection(Connection):
     __slots__ = (
         *("_batcher", "_body_timer", "_hot_task", "_is_parser_idle", "_last_data", "_pending_data", "_route_cache"),
         *("_content", "_held_head", "_is_hot", "_layout", "_route", "_started_s", "_values", "grant"),
-        "_is_own_user",
+        *("_is_own_user", "_last_size"),
     )
 
     def __init__(self, server: GuardedServer, route_cache: RouteCache, batcher: Batcher, **options: Any) -> None:
@@ -68,12 +70,14 @@ class HotConnection(Connection):
         self._route_cache = route_cache
         self._batcher = batcher
         self._last_data = b""
-        """The data that aiohttp's parser has received since the parser was last idle. Once aiohttp has served the
+        """The start of the data that aiohttp's parser has received since it was last idle. Once aiohttp has served the
         request in this data, the request's headers are cached, so that similar requests can bypass the parser.
         """
+        self._last_size = 0
+        """The size of all that data."""
         self._pending_data = b""
-        """Received data that has not been passed to aiohttp's parser. It is either a request head whose body has not
-        arrived yet, or data that arrived behind the request that this connection is serving without aiohttp.
+        """Received data that has not been passed to aiohttp's parser. It is either a request whose body is still
+        arriving, or data that arrived behind the request that this connection is serving without aiohttp.
         """
         self._is_parser_idle = True
         """Whether all data given to the parser has been responded to, so that the parser may be bypassed. aiohttp
@@ -92,26 +96,52 @@ class HotConnection(Connection):
         if self._is_hot:
             self._buffer_pending(data)
             return
-        held = b"" if self._body_timer is None else self._take_pending()
+        held = b"" if self._body_timer is None else self._pending_data
         may_bypass = self._is_parser_idle and not (self.writing_paused or self._close or self._force_close)
         known = may_bypass and (self._held_head if held else self._route_cache.find(self._remote, data, self._layout))
         if known and known[0].is_current() and (self._is_own_user or self._may_use(known[0])):
             route, values, head_bytes = known
-            body = (held + data)[head_bytes:]
+            whole = held + data
             text = values[route.length_at]
-            if text.isdecimal() and len(body) <= (length := int(text)) <= self._server.hot_bytes_max:
-                if len(body) < length and not (held or self._server.drain.begun.is_set()):
-                    self._end_head()
-                    self._pending_data = data
-                    self._held_head: KnownHead = known
-                    self._body_timer = self._loop.call_later(BODY_WAIT_S, lambda: self._parse(self._take_pending()))
-                    return
-                if len(body) == length and route.is_authentic(values, body):
-                    self._enter_hot_path(route, values, body)
+            if text.isdecimal() and (length := int(text)) <= self._server.hot_bytes_max:
+                missing = head_bytes + length - len(whole)
+                if not missing:
+                    body = whole[head_bytes:]
+                    # As with aiohttp, a body that arrives with its head counts as unread data until its response.
+                    is_reserved = length <= UNCOUNTED_BYTES or held or self._reserve_unread(length)
+                    if is_reserved and route.is_authentic(values, body):
+                        if held:
+                            self._take_pending()
+                        self._enter_hot_path(route, values, body)
+                        return
+                elif missing > 0 and (held or self._wait_for_body(known, length)):
+                    self._pending_data = whole
                     return
         if held:  # separately, because aiohttp discards a valid request if the same read also has malformed data
-            self._parse(held)
+            self._end_body_wait()
         self._parse(data)
+
+    def _wait_for_body(self, known: KnownHead, length: int) -> bool:
+        """Reserve memory for a body that is still arriving, and start its timer. Returns whether that succeeded."""
+        if self._server.drain.begun.is_set():
+            return False
+        if length > UNCOUNTED_BYTES:
+            route = known[0]
+            if route.grant.key is not None:
+                charge = self.reservation.claim if route.is_signed else self.reservation.transfer_to
+                charge(route.grant.key.id)
+            if not self.reservation.resize(length):
+                self.reservation.end()
+                return False
+        self._end_head()
+        self._held_head: KnownHead = known
+        self._body_timer = self._loop.call_later(BODY_WAIT_S, self._end_body_wait)
+        return True
+
+    def _end_body_wait(self) -> None:
+        """Pass the incomplete request to aiohttp, which makes its own reservation and enforces the body timeout."""
+        self.reservation.end()
+        self._parse(self._take_pending())
 
     def _may_use(self, route: CachedRoute) -> bool:
         if not route.needs_own_user:
@@ -129,17 +159,19 @@ class HotConnection(Connection):
     def _parse(self, data: bytes) -> None:
         is_idle = self._waiter is not None and not self._waiter.done()
         if self._is_parser_idle or (is_idle and (self._head_timer is None or not self._unchecked_bytes)):
-            self._last_data = data
+            self._last_data = data[:UNCOUNTED_BYTES]
+            self._last_size = 0
         elif self._last_data:
-            self._last_data += data
-        if len(self._last_data) > HEAD_BYTES_MAX + UNCOUNTED_BYTES:
-            self._last_data = b""
+            self._last_data = (self._last_data + data[:UNCOUNTED_BYTES])[:UNCOUNTED_BYTES]
+        self._last_size += len(data)
         self._is_parser_idle = False
         super()._on_request_data(data)
 
     def _on_response_sent(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
         """After aiohttp has served a request, cache its route, so that similar requests can bypass aiohttp."""
-        if self._last_data and response.keep_alive and is_exactly(self._last_data, request):
+        is_small = (request.content_length or 0) <= INLINE_BYTES  # a larger body may have paused the parser
+        may_bypass = is_small and response.keep_alive
+        if may_bypass and self._last_data and is_exactly(self._last_data, self._last_size, request):
             self._is_parser_idle = True
             if isinstance(request, web.Request) and response.status < 300:
                 self._route_cache.learn(self._remote, self._last_data, request)
@@ -151,7 +183,8 @@ class HotConnection(Connection):
         if len(self._pending_data) <= UNCOUNTED_BYTES:
             return  # keep reading, or a disconnect would go unnoticed
         transport = cast(asyncio.Transport, self.transport)
-        if self._reserve_unread(len(self._pending_data)):
+        body_bytes = len(self._content) if len(self._content) > UNCOUNTED_BYTES else 0
+        if self._reserve_unread(body_bytes + len(self._pending_data)):
             transport.pause_reading()
         else:
             # Send no error: the client would take it for the response to the request in flight, which may take effect.
@@ -216,7 +249,8 @@ class HotConnection(Connection):
         """Send a successful response. One that may have to wait for the client gets a task of its own."""
         route = self._route
         self._count(route.status)
-        if type(content) is not bytes or len(content) > UNCOUNTED_BYTES or self._server.drain.begun.is_set():
+        is_last = self._server.drain.begun.is_set() or (self._has_large_buffers and self._must_free_buffers())
+        if is_last or type(content) is not bytes or len(content) > (WRITE_BYTES if self._encrypted else INLINE_BYTES):
             response = web.Response(status=route.status, body=content, headers=route.response_headers)
             if route.id_header:
                 response.headers[route.id_header] = new_request_id()
@@ -227,6 +261,19 @@ class HotConnection(Connection):
                 self.transport.write(raw_response(route, content))
             except Exception as error:
                 self._close_after(error)
+        if len(content) > UNCOUNTED_BYTES and self.writing_paused:
+            self.reservation.resize(max(self.reservation.size, len(content)), force=True)
+            self._hot_task = self._loop.create_task(self._leave_when_read())
+            return
+        self.reservation.end()
+        self._leave_hot_path()
+
+    async def _leave_when_read(self) -> None:
+        """Keep the reservation of a response until its client reads it."""
+        try:
+            await StreamWriter(self, self._loop).drain()
+        except (asyncio.CancelledError, ConnectionError):
+            return  # the connection is lost, as in `_serve_alone`
         self.reservation.end()
         self._leave_hot_path()
 
@@ -261,10 +308,11 @@ class HotConnection(Connection):
         if self.transport is None or self.transport.is_closing():
             return
         self._next_keepalive_close_time = self._loop.time() + self.keepalive_timeout
+        if self._unread_bytes:
+            self._reserve_unread(0)
         if self._pending_data:
             data = self._take_pending()
             if len(data) > UNCOUNTED_BYTES:
-                self._reserve_unread(0)
                 self.transport.resume_reading()
             self.data_received(data)
         if self._is_half_closed and not self._owes_response():
@@ -300,7 +348,7 @@ class HotConnection(Connection):
 
 
 def raw_response(route: CachedRoute, content: bytes) -> bytes:
-    """Return a complete keep-alive response with a small body."""
+    """Return a complete keep-alive response with its body."""
     request_id = f"{route.id_header}: {new_request_id()}\r\n".encode() if route.id_header else b""
     head = _head(route, rfc822_formatted_time())
     return b"%b%bContent-Length: %d\r\n\r\n%b" % (head, request_id, len(content), content)

@@ -89,7 +89,7 @@ class RouteCache:
     def learn(self, remote: str, data: bytes, request: web.Request) -> None:
         """Cache the route of a request that aiohttp has served.
 
-        `data` must be the bytes of that request and nothing else. The caller checks this with `is_exactly`.
+        `data` must be the first bytes of that request. The caller checks this with `is_exactly`.
         """
         end = data.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX) + 4
         if request.method == "POST" and end > 3:
@@ -126,8 +126,9 @@ def _layout_of(template: HeaderTemplate) -> Layout:
     return re.compile(first + "".join(map(r"\r\n{}{}".format, lines, others))).fullmatch
 
 
-def is_exactly(data: bytes, request: web.BaseRequest) -> bool:
-    """Whether `data` is exactly the HTTP/1.1 bytes of `request`, with no header that changes how the body is read.
+def is_exactly(data: bytes, size: int, request: web.BaseRequest) -> bool:
+    """Whether the `size` bytes that begin with `data` are exactly the HTTP/1.1 bytes of `request`, with no header that
+    changes how the body is read.
 
     It is not enough that `data` looks like a complete request. An attacker could send the start of a head first, and
     then send `data` as the rest of that head. aiohttp would serve the attacker's request line, but its route would be
@@ -137,4 +138,4 @@ def is_exactly(data: bytes, request: web.BaseRequest) -> bool:
     start = f"{request.method} {request.raw_path} HTTP/1.1".encode(errors="surrogateescape")
     head = b"\r\n".join((start, *map(b": ".join, request.raw_headers), b"\r\n"))
     is_special = any(name in request.headers for name in ("Content-Encoding", "Expect", "Transfer-Encoding", "Upgrade"))
-    return data.startswith(head) and len(data) - len(head) == (request.content_length or 0) and not is_special
+    return data.startswith(head) and size - len(head) == (request.content_length or 0) and not is_special

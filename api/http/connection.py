@@ -291,7 +291,7 @@ class Connection(RequestHandler):
             cast(web.Response, resp).body = SmallWrites(body)
         if self._server.drain.begun.is_set():
             resp.force_close()
-        elif self._has_large_buffers and self._server.large_tls_buffers > LARGE_TLS_BUFFERS_MAX:
+        elif self._must_free_buffers():
             resp.force_close()
             self._has_large_buffers = False
             self._server.large_tls_buffers -= 1
@@ -306,6 +306,9 @@ class Connection(RequestHandler):
         if self._unread_bytes:
             self._check_buffered(0)
         return result
+
+    def _must_free_buffers(self) -> bool:
+        return self._has_large_buffers and self._server.large_tls_buffers > LARGE_TLS_BUFFERS_MAX
 
     def _on_response_sent(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
         """Called after each response that aiohttp has sent."""

@@ -15,9 +15,10 @@ from typing import Any
 from aiohttp import web
 from aiohttp.web_protocol import RequestHandler
 
+from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.drain import Drain
 from trimaran.api.http.excess import ExcessConnection, ExcessConnections
-from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, MemoryBudget
+from trimaran.api.http.memory_budget import MemoryBudget
 from trimaran.api.http.meter import Meter
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.protocol_errors import raw_error
@@ -59,7 +60,7 @@ class GuardedServer(web.Server):
         self._sockets_max = sockets_max
         self._excess = ExcessConnections(settings.public_url, self.spare)
         self._options = options
-        self.hot_bytes_max = min(UNCOUNTED_BYTES, settings.request_bytes_max)
+        self.hot_bytes_max = min(INLINE_BYTES, settings.request_bytes_max)
         self.settings = settings
         self.drain = drain
         self.meter = meter

@@ -57,9 +57,9 @@ async def ready(node: Gateway) -> int:
 
 
 @pytest.mark.parametrize(
-    ("pieces", "responses", "usual"), [([BODY], 1, 0), ([BODY[:3], BODY[3:7], BODY[7:]], 1, 1), ([BODY + SEND()], 2, 2)]
+    ("pieces", "responses", "usual"), [([BODY], 1, 0), ([BODY[:3], BODY[3:7], BODY[7:]], 1, 0), ([BODY + SEND()], 2, 2)]
 )
-async def test_hot_path_takes_a_late_body_only_in_one_piece(
+async def test_hot_path_takes_a_late_body_unless_data_follows_it(
     node: Gateway, pieces: list[bytes], responses: int, usual: int
 ) -> None:
     wire = await waiting(node)

@@ -53,11 +53,13 @@ __all__ = ["still_clock"]
 SEEDS = int(os.environ.get("FUZZ_EXAMPLES", "2"))
 CONNECTIONS, REQUESTS = 25, 25
 TOKEN = 77
+TLS_RECORD_BYTES = 16 * 1024
 RECEIPTS = [receipt(number, TOKEN) for number in range(1, 13)]
+LARGE = ["x" * 9000, "x" * 40_000, "x" * 70_000]
 
 REQUEST_BODIES: dict[str, list[object]] = {
     "messages": [
-        *({"body": text} for text in ("x", "x" * 5000, "x" * 9000, "\r\n\r\nContent-Length: 1\r\n", 5)),
+        *({"body": text} for text in ("x", "x" * 5000, *LARGE, "\r\n\r\nContent-Length: 1\r\n", 5)),
         {"messages": [{"body": "a", "priority": 3}, {"body": "[1]", "attributes": {"a": 1}}]},
         {"messages": [{"body": "a"}], "key": "beside"},
         {"body": "a", "attributes": {"": 1}},
@@ -78,7 +80,7 @@ ACTIONS: dict[str, list[dict[str, Any]]] = {
             {"DelaySeconds": 1},
             {"MessageGroupId": "g"},
             {"MessageBody": "\0"},
-            {"MessageBody": "x" * 9000},
+            *({"MessageBody": text} for text in LARGE),
         )
     ],
     "SendMessageBatch": [{"Entries": [{"Id": "a", "MessageBody": text}]} for text in ("x", "")],
@@ -181,6 +183,8 @@ class Client:
                 other, cut = self._damaged(), rng.randrange(1, len(one))
                 thirds = [one[:-9], one[-9:-4], one[-4:]]
                 yield rng.choice([[one[:cut], one[cut:]], [one + other], [other + one[:cut]], [one[:cut]], thirds])
+            elif len(one) > TLS_RECORD_BYTES and self._is_odd(0.5):
+                yield [one[at : at + TLS_RECORD_BYTES] for at in range(0, len(one), TLS_RECORD_BYTES)]
             else:
                 yield head_and_body(one) if self._is_odd(0.3) and b"\r\n\r\n" in one else [one]
 
@@ -273,3 +277,4 @@ async def test_hot_path_never_disagrees_with_the_parser(
         assert hot.budget.held == usual.budget.held == 0
         assert bypassed[1] > 2 * CONNECTIONS, "the hot path was hardly taken"
         assert bypassed[2] > CONNECTIONS // 2, "hardly any body took the hot path after its head"
+        assert sum(bypassed.values()) > bypassed[1] + bypassed[2], "no body took the hot path in several reads"
