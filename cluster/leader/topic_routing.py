@@ -15,12 +15,7 @@ from trimaran.cluster.leader.matching import Matching
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import BadChecksumError, is_whole, join, messages_between
 from trimaran.storage.filters.budget import Resumable
-from trimaran.storage.filters.subscriptions import (
-    MatchingTooLongError,
-    SubscriptionTable,
-    compile_subscriptions,
-    find_topic,
-)
+from trimaran.storage.filters.subscriptions import MatchingTooLongError, SubscriptionTable, find_topic
 from trimaran.storage.operations.entry import block_of, encode_item
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.refusals import MALFORMED, Refused
@@ -37,7 +32,6 @@ class Router:
         self._matching = matching
         self._tables: dict[int, SubscriptionTable] = {}
         """Compiled subscriptions by topic number, least recently used first."""
-        self._bytes = 0
         self.routed: deque[tuple[GatewayRequest, Refused | None]] = deque()
         """Routed requests, each with None if it may be proposed, or with its refusal."""
 
@@ -82,8 +76,9 @@ class Router:
         if table is None:
             # The topic does not exist, so the rules will refuse the publish.
             return msgspec.structs.replace(publish, targets=[])
+        version = table.version
         targets = yield from table.targets(publish, block, self._matching.budget)
-        return msgspec.structs.replace(publish, targets=targets, version=table.version)
+        return msgspec.structs.replace(publish, targets=targets, version=version)
 
     def _table(self, name: str) -> Resumable[SubscriptionTable | None]:
         """Return the compiled subscriptions of a topic, at least as recent as the start of this call."""
@@ -91,13 +86,14 @@ class Router:
         if topic is None:
             return None
         table = self._tables.pop(topic.number, None)
-        if table is None or table.version != topic.version:
-            self._bytes -= 0 if table is None else table.bytes
-            table = yield from compile_subscriptions(self._state, topic, self._matching.budget, table)
-            self._bytes += table.bytes
-            while self._tables and self._bytes > TABLES_BYTES_MAX:
-                self._bytes -= self._tables.pop(next(iter(self._tables))).bytes
+        if table is None or table.is_mostly_outdated:
+            table = SubscriptionTable()
         self._tables[topic.number] = table
+        if table.version != topic.version:
+            yield from table.update(self._state, topic, self._matching.budget)
+            size = sum([each.bytes for each in self._tables.values()])
+            while len(self._tables) > 1 and size > TABLES_BYTES_MAX:
+                size -= self._tables.pop(next(iter(self._tables))).bytes
         return table
 
 

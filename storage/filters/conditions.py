@@ -20,9 +20,11 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable
+from decimal import Decimal
 from typing import Any, NamedTuple
 
 from trimaran.storage.filters.fields import exact
+from trimaran.storage.filters.requirements import Requirement, Term, either
 from trimaran.storage.filters.value_tests import (
     Network,
     Number,
@@ -53,6 +55,7 @@ _COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
     "<": operator.lt,
     "<=": operator.le,
 }
+_INFINITY = Decimal("Infinity")
 _AFFIXES_PER_STEP = 8
 """Number of prefixes or suffixes that can be compared in one step."""
 _ADDRESS_STEPS = 4
@@ -91,7 +94,7 @@ class Conditions(NamedTuple):
 
     `test` evaluates a value that is present, and `absent` is whether a missing key matches. `size` is the number of
     conditions, and `stars` the number of stars in wildcards. One test costs about `cost` steps, scans a whole string up
-    to `reads` times, and converts it to lower case `folds` times.
+    to `reads` times, and converts it to lower case `folds` times. A matching value meets `requirement`.
     """
 
     test: Test
@@ -101,6 +104,7 @@ class Conditions(NamedTuple):
     stars: int
     reads: int
     folds: int
+    requirement: Requirement
 
 
 def read_conditions(conditions: list[Any], position: str) -> Conditions:
@@ -111,7 +115,8 @@ def read_conditions(conditions: list[Any], position: str) -> Conditions:
     for number, condition in enumerate(conditions):
         builder.add(condition, f"{position}/{number}")
     test = builder.build()
-    return Conditions(test, builder.absent, len(conditions), builder.cost, builder.stars, builder.reads, builder.folds)
+    costs = (builder.cost, builder.stars, builder.reads, builder.folds)
+    return Conditions(test, builder.absent, len(conditions), *costs, either(builder.requirements))
 
 
 class _Builder:
@@ -123,6 +128,8 @@ class _Builder:
         self.stars = 0
         self.reads = 0
         self.folds = 0
+        self.requirements: list[Requirement] = []
+        """One for each condition."""
         self._any = False
         self._texts: set[str] = set()
         self._numbers: set[Number] = set()
@@ -148,9 +155,15 @@ class _Builder:
             case "anything-but":
                 self._anything_but(argument, position)
             case "numeric":
-                self._tests.append(_numeric(argument, position))
+                bounds = _numeric(argument, position)
+                self._tests.append(within([(_COMPARISONS[sign], limit) for sign, limit in bounds]))
+                low = -_INFINITY if "<" in bounds[0][0] else bounds[0][1]
+                high = _INFINITY if ">" in bounds[-1][0] else bounds[-1][1]
+                self._require(Term("numbers", (low, high)))
             case "cidr":
-                self._networks.append(_cidr(argument, position))
+                version, first, last = _cidr(argument, position)
+                self._networks.append((version, first, last))
+                self._require(Term("addresses", ((version, first), (version, last))))
             case "prefix" | "suffix" if type(argument) is Members:
                 self._affix_ignoring_case(name, argument, position)
             case _:
@@ -185,6 +198,10 @@ class _Builder:
             tests = [lambda _: True]
         return tests[0] if len(tests) == 1 else any_of(tuple(tests))
 
+    def _require(self, *terms: Term) -> None:
+        """Record that a condition matches only values of which all `terms` are true."""
+        self.requirements.append([[term] for term in terms])
+
     def _value(self, value: Any, position: str) -> None:
         if type(value) is str:
             self._texts.add(checked_string(value, position))
@@ -192,28 +209,34 @@ class _Builder:
             self._constants.append(value)
         else:
             self._numbers.add(_number(value, position))
+        self._require(Term("equal", value))
 
     def _exists(self, wanted: Any, position: str) -> None:
         if type(wanted) is not bool:
             raise FilterError(position, "not_boolean", "exists takes true or false")
         self._any |= wanted
         self.absent |= not wanted
+        self.requirements.append([[Term("present")]] if wanted else [])
 
     def _pattern(self, name: str, argument: Any, position: str) -> None:
         text = checked_string(argument, position)
         match name:
             case "prefix":
                 self._prefixes.append(text)
+                self._require(Term("prefix", fold(text)))
             case "suffix":
                 self._suffixes.append(text)
+                self._require(Term("suffix", fold(text)))
             case "equals-ignore-case":
                 self._folded.add(fold(text))
+                self._require(Term("folded", fold(text)))
             case "wildcard":
                 parts = _parts(text, position)
                 self.stars += len(parts) - 1
                 self.cost += len(parts) - 1
                 self.reads += max(0, len(parts) - 2)
                 self._tests.append(wildcard(parts))
+                self._require(Term("prefix", fold(parts[0])), Term("suffix", fold(parts[-1])))
             case _:
                 known = ", ".join(sorted(OPERATORS))
                 raise FilterError(position, "unknown_operator", f"unknown operator; use one of {known}")
@@ -225,6 +248,7 @@ class _Builder:
             raise FilterError(position, "unknown_operator", f"{name} takes a string or an equals-ignore-case object")
         affixes = self._folded_prefixes if name == "prefix" else self._folded_suffixes
         affixes.append(fold(checked_string(text, position)))
+        self._require(Term("prefix" if name == "prefix" else "suffix", affixes[-1]))
 
     def _anything_but(self, argument: Any, position: str) -> None:
         unwanted = _Builder()
@@ -245,6 +269,7 @@ class _Builder:
         self.reads += unwanted.reads
         self.folds += unwanted.folds
         self._tests.append(lambda value: not test(value))
+        self._require(Term("present"))
 
 
 # --- parsing ----------------------------------------------------------------------------------------------------------
@@ -295,10 +320,10 @@ def _number(value: Any, position: str) -> Number:
     return found
 
 
-def _numeric(argument: Any, position: str) -> Test:
+def _numeric(argument: Any, position: str) -> list[tuple[str, Number]]:
     if type(argument) is not list or len(argument) not in (2, 4):
         raise FilterError(position, "bad_range", 'numeric takes ["=", 5], [">", 5] or [">", 5, "<=", 8]')
-    bounds: list[tuple[Callable[[Any, Any], bool], Number]] = []
+    bounds: list[tuple[str, Number]] = []
     for at in range(0, len(argument), 2):
         sign = argument[at]
         limit = argument[at + 1]
@@ -307,10 +332,10 @@ def _numeric(argument: Any, position: str) -> Test:
             raise FilterError(f"{position}/{at}", "bad_range", f"expected one of {' '.join(allowed)}")
         if exact(limit) is None and type(limit) is not BadNumber:
             raise FilterError(f"{position}/{at + 1}", "not_a_number", "expected a number")
-        bounds.append((_COMPARISONS[sign], _number(limit, f"{position}/{at + 1}")))
+        bounds.append((sign, _number(limit, f"{position}/{at + 1}")))
     if len(bounds) == 2 and bounds[0][1] >= bounds[1][1]:
         raise FilterError(f"{position}/3", "empty_range", "the upper bound must be above the lower one")
-    return within(bounds)
+    return bounds
 
 
 def _cidr(argument: Any, position: str) -> Network:

@@ -27,6 +27,7 @@ from trimaran.storage.filters.conditions import (
     Members,
 )
 from trimaran.storage.filters.fields import TOO_COMPLEX, Fields, attribute_fields, body_fields
+from trimaran.storage.filters.requirements import Requirement, below, either
 from trimaran.storage.limits import (
     FILTER_STEPS_MAX,
     FILTER_TEXT_CHARACTERS_MAX,
@@ -78,6 +79,10 @@ class Filter:
     def __init__(self, on: FilterScope, check: Check) -> None:
         self.on = on
         self._check = check
+
+    def requirement(self) -> Requirement:
+        """Return what every matching message contains."""
+        return self._check.requirement()
 
     def fields(self, part: StoredMessage) -> Fields | None:
         """Extract the fields that this filter examines, or None if the body is not a JSON object.
@@ -176,6 +181,9 @@ class Check(Protocol):
     def mismatch(self, fields: Fields, counter: _StepCounter) -> Mismatch | None:
         """Describe why the object fails this check, or return None if it passes."""
 
+    def requirement(self) -> Requirement:
+        """Return what every object that satisfies this check contains."""
+
 
 class KeyCheck:
     """A key with conditions. An object counts as a missing value, and an array is tested element by element."""
@@ -190,6 +198,11 @@ class KeyCheck:
         self._folds = conditions.folds
         self._position = position
         self._wanted = wanted
+        self._requirement = conditions.requirement
+
+    def requirement(self) -> Requirement:
+        """Return what the key's value must be."""
+        return below(self._key, self._requirement)
 
     def matches(self, fields: Fields, counter: _StepCounter) -> bool:
         """Whether the value, or any of its elements, meets a condition. A missing key matches only `exists: false`."""
@@ -231,6 +244,10 @@ class ObjectCheck:
         self.names = frozenset((key,))
         self._check = check
         self.cost = check.cost
+
+    def requirement(self) -> Requirement:
+        """Return what the nested filter requires, below this key."""
+        return below(self._key, self._check.requirement())
 
     def _objects(self, fields: Fields, counter: _StepCounter) -> Sequence[Fields]:
         value = fields.get(self._key)
@@ -303,6 +320,10 @@ class AllOf:
         self.names = frozenset(name for check in checks for name in check.names)
         self.cost = sum(check.cost for check in checks)
 
+    def requirement(self) -> Requirement:
+        """Return the clauses of all checks."""
+        return [clause for check in self._checks for clause in check.requirement()]
+
     def matches(self, fields: Fields, counter: _StepCounter) -> bool:
         """Whether every check matches."""
         for check in self._checks:  # noqa: SIM110 - `all` with a generator is half as fast
@@ -324,6 +345,10 @@ class AnyOf:
         self._position = position
         self.names = frozenset(name for check in checks for name in check.names)
         self.cost = sum(check.cost for check in checks)
+
+    def requirement(self) -> Requirement:
+        """Return what follows from each of the alternatives."""
+        return either([check.requirement() for check in self._checks])
 
     def matches(self, fields: Fields, counter: _StepCounter) -> bool:
         """Whether any alternative matches."""
