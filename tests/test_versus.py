@@ -1,8 +1,10 @@
 """The parts of `make bench NAME=versus` that run without the other systems."""
 
+import os
 import ssl
+import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, nullcontext
 from datetime import UTC, datetime
 from pathlib import Path
 from xml.etree import ElementTree
@@ -11,9 +13,9 @@ import botocore.session
 import pytest
 
 from benchmarks.versus import __main__ as versus
-from benchmarks.versus import checks, nats, rabbitmq, sqs, stream, sustained, trimaran
+from benchmarks.versus import checks, nats, rabbitmq, sqs, stream, sustained, topics, trimaran
 from benchmarks.versus.celery_loads import CELERY_LOADS
-from benchmarks.versus.loads import LOADS, Figures, Runner, select
+from benchmarks.versus.loads import LOADS, Figures, Meter, Runner, Tally, select
 from benchmarks.versus.report import BEGIN, BEGIN_SLOW, END, Found, Setup, around, drawing, tables, write_into
 from benchmarks.versus.servers import Missing, Servers
 from benchmarks.versus.system import Client
@@ -78,6 +80,7 @@ def test_rows_are_selected_with_the_load_that_fills_their_queue() -> None:
     [
         ("--rows kafka", "no row contains 'kafka'"),
         ("--bare --page page.md", "leave out --bare or --page"),
+        ("--baseline docs", "docs/.venv/bin/python is missing"),
         ("--sync-ms -1", "not a number of milliseconds"),
     ],
 )
@@ -102,7 +105,9 @@ def test_report_for_slow_syncs_has_the_tail_of_a_lone_send_and_the_rows_for_sqs_
 
 
 def test_rows_with_unequal_work_say_so_in_the_table_and_the_chart(found: Found) -> None:
-    unequal = [load for load in versus.ROWS if load.work == "receive" or load.via == "sqs" or load in CELERY_LOADS]
+    unequal = [
+        load for load in versus.ROWS if load.work == "receive" or load.via in ("sqs", "topic") or load in CELERY_LOADS
+    ]
     assert [load for load in versus.ROWS if load.inequality] == unequal
     assert "| single receive and ack, 64 streams (RabbitMQ and NATS confirm no acks) |" in tables(found, LOADS)
     assert "(RabbitMQ and NATS confirm no acks)" in drawing(found, LOADS)
@@ -163,6 +168,46 @@ async def test_connections_make_a_request_before_they_wait_for_the_others(tmp_pa
         system.port = node.port
         with closing(await Runner(system, 1)._connect(0, "http")) as connection:
             assert connection._response is not None
+
+
+def test_process_that_exits_during_a_load_is_no_disturbance(tmp_path: Path) -> None:
+    """Its earlier CPU time must not be charged to other programs, which then seem to use more cores than exist."""
+    program = "import time\nwhile time.process_time() < 0.5: pass\nprint(flush=True)\ninput()"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", program], start_new_session=True, **pipes) as client:
+        client.stdout.readline()
+        tally = Tally(1)
+        meter = Meter(OneGateway(tmp_path), tally, [client.pid])
+        client.communicate(b"\n")
+    tally.add(1, 0, 0)
+    assert meter.read().other_cores < 2 * os.cpu_count()  # the kernel counts in ticks, so it may round up
+
+
+@pytest.mark.parametrize(
+    ("subscriptions", "held", "wrong_queue"),
+    [
+        (topics.TO_ALL_QUEUES, [5] * 9 + [7], None),
+        (topics.TO_ALL_QUEUES, [5] * 9 + [4], "q9"),
+        (topics.TO_ALL_QUEUES, [8] + [5] * 9, "q0"),
+        (topics.ONE_OF_MANY, [5] + [0] * 9, None),
+        (topics.ONE_OF_MANY, [5, 0, 1] + [0] * 7, "q2"),
+    ],
+)
+async def test_published_copies_must_be_in_the_matching_queues_only(
+    monkeypatch: pytest.MonkeyPatch, subscriptions: topics.Subscriptions, held: list[int], wrong_queue: str | None
+) -> None:
+    async def count(queue: str) -> int:
+        return held[topics.QUEUES.index(queue)]
+
+    monkeypatch.setattr(topics, "SETTLE_S", 0)
+    with pytest.raises(topics.Misrouted, match=wrong_queue) if wrong_queue else nullcontext():
+        await topics.check_copies(count, subscriptions, confirmed=5, in_flight=2)
+
+
+def test_rows_that_a_system_runs_alike_are_measured_once(tmp_path: Path) -> None:
+    rows = select(["single receive"])
+    kinds = (trimaran.Trimaran, nats.Nats, rabbitmq.RabbitMQ)
+    assert [len({load.as_run_by(kind(tmp_path)) for load in rows}) for kind in kinds] == [3, 2, 1]
 
 
 def test_report_marks_the_rows_that_a_system_cannot_run(found: Found) -> None:
@@ -240,7 +285,7 @@ def nodes(folder: Path, monkeypatch: pytest.MonkeyPatch, *, is_deployed: bool) -
 
 @pytest.mark.extended
 @pytest.mark.processes
-async def test_deployed_nodes_pass_the_checks_and_serve_the_sqs_loads(
+async def test_deployed_nodes_pass_the_checks_and_serve_the_sqs_and_topic_loads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     system = nodes(tmp_path, monkeypatch, is_deployed=True)
@@ -250,7 +295,7 @@ async def test_deployed_nodes_pass_the_checks_and_serve_the_sqs_loads(
         with closing(await system.connect(0)) as connection:
             assert await connection.status("GET", "/v1/keys") == 403, "the loads do not use an admin key"
         runner = Runner(system, 0.02)
-        for load in select(["SQS"]):
+        for load in select(["SQS", "publishes"]):
             assert (await runner.run(load._replace(connections=3))).p50_ms > 0
     finally:
         await system.stop()

@@ -4,6 +4,7 @@
     make bench NAME=versus ARGS="--scale 0.1 --rounds 1 --only trimaran,redis"
     make bench NAME=versus ARGS="--bare --rows SQS '1 connection' --rounds 2"
     make bench NAME=versus ARGS="--rows Celery"
+    make bench NAME=versus ARGS="--only trimaran --baseline ../last-release --rows '64 connections'"
     make bench NAME=versus ARGS="--page docs/internals/performance.md"
     make bench NAME=versus ARGS="--sync-ms 2 --page docs/internals/performance.md"
 
@@ -38,9 +39,10 @@ from benchmarks.versus.nats import Nats
 from benchmarks.versus.rabbitmq import RabbitMQ
 from benchmarks.versus.redis import Redis
 from benchmarks.versus.report import Found, Setup, around, describe, drawing, print_progress, tables, write_into
-from benchmarks.versus.servers import Missing, cancel_on_sigterm
+from benchmarks.versus.servers import Missing, cancel_on_sigterm, python_of
 from benchmarks.versus.system import System
-from benchmarks.versus.trimaran import Trimaran
+from benchmarks.versus.topics import Misrouted
+from benchmarks.versus.trimaran import Trimaran, baseline
 
 SYSTEMS: dict[str, type[System]] = {"trimaran": Trimaran, "rabbitmq": RabbitMQ, "nats": Nats, "redis": Redis}
 ROWS = (*LOADS, *CELERY_LOADS)
@@ -67,8 +69,9 @@ async def measure(
 ) -> tuple[str, dict[str, Figures]]:
     """Start a system, run the loads on it, and stop it. Return its name and the results by load."""
     loads = [load for load in loads if SYSTEMS[name].can_run_celery or load not in CELERY_LOADS]
+    loads = [load for load in loads if "topic" in SYSTEMS[name].variants or not load.subscriptions]
     if not loads:
-        raise Missing("Celery has no transport for it")
+        raise Missing("it can run none of these rows")
     found = {}
     measured = dict[Load, Figures]()
     with tempfile.TemporaryDirectory(prefix="versus-", dir=home, ignore_cleanup_errors=True) as folder:
@@ -88,12 +91,12 @@ async def measure(
                     figures = await run_celery(system, load, scale)
                     latency = ""
                 else:
-                    same = load if name == "trimaran" else load.for_peers
+                    same = load.as_run_by(system)
                     figures = measured[same] = measured.get(same) or await runner.run(load)
                     latency = f"p50 {figures.p50_ms:7.2f}  p99 {figures.p99_ms:7.2f} ms"
                 found[load.name] = figures
                 print_progress(
-                    f"{load.name:48} {figures.per_s:10,.0f}/s  {latency:27}  CPU {figures.cpu_us:6.0f} µs"
+                    f"{load.name:54} {figures.per_s:10,.0f}/s  {latency:27}  CPU {figures.cpu_us:6.0f} µs"
                     f"  cores: client {figures.client_cores:.2f}, others {figures.other_cores:.2f}"
                 )
         except Exception as error:
@@ -113,6 +116,8 @@ async def measure_with_retries(
             return await measure(name, loads, scale, home, setup)
         except NotAsDeployed as error:
             raise Missing(f"it does not run as deployed: {error}") from error
+        except Misrouted as error:
+            raise Missing(f"it routes wrongly: {error}") from error
         except OSError as error:  # connection refused, reset, or timed out
             print_progress(f"==> {name} failed: {describe(error)}")
     raise Missing(f"it failed {ATTEMPTS} times in a row")
@@ -159,6 +164,9 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--rows", nargs="+", metavar="TEXT", help="run only the rows whose names contain such a text; implies --no-idle"
     )
+    parser.add_argument(
+        "--baseline", type=Path, metavar="FOLDER", help="also measure this checkout of Trimaran, which needs its .venv"
+    )
     parser.add_argument("--bare", action="store_true", help="use no TLS, credentials, encryption or deduplication ids")
     parser.add_argument(
         "--sync-ms",
@@ -175,6 +183,10 @@ def parse_options() -> argparse.Namespace:
         parser.error(f"--only accepts: {', '.join(SYSTEMS)}")
     if options.page and options.bare:
         parser.error("the page describes deployed systems: leave out --bare or --page")
+    if options.baseline and not Path(python_of(options.baseline)).exists():
+        parser.error(
+            f"--baseline needs a checkout with a virtual environment: {python_of(options.baseline)} is missing"
+        )
     usual = [load for load in ROWS if load.is_key or not options.sync_ms]
     try:
         options.loads = select(options.rows, ROWS) if options.rows else usual
@@ -186,6 +198,9 @@ def parse_options() -> argparse.Namespace:
 def main() -> None:
     options = parse_options()
     names = options.only.split(",")
+    if options.baseline:
+        SYSTEMS["baseline"] = baseline(options.baseline.resolve())
+        names.insert(1, "baseline")
     loads = options.loads
     if options.sync_ms:
         try:

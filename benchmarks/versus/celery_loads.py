@@ -13,7 +13,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from benchmarks.versus.loads import LOAD_S, Figures, Load, Meter, Tally
-from benchmarks.versus.servers import POLL_S, Servers
+from benchmarks.versus.servers import POLL_S, Servers, python_of
 from benchmarks.versus.system import System
 
 PROCESSES = 2
@@ -45,21 +45,23 @@ WORKER = f"celery --app {APP} worker --concurrency {PROCESSES} --without-mingle 
 class Programs(Servers):
     """The client and the worker of one load, which has a queue of its own."""
 
-    def __init__(self, folder: Path, settings: dict[str, object]) -> None:
+    def __init__(self, folder: Path, settings: dict[str, object], checkout: Path | None = None) -> None:
         super().__init__(folder)
         folder.mkdir()
         for name in ("client", "worker"):
             (folder / f"{name}.count").touch()
+        self._python = python_of(checkout) if checkout else sys.executable
+        paths = [str(checkout)] if checkout else sys.path  # with hiredis, if Redis has started
         self._environment = {
             "BENCH_CELERY": json.dumps(settings | {"task_default_queue": folder.name}),
-            "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)),  # with hiredis, if Redis has started
+            "PYTHONPATH": os.pathsep.join(map(os.path.abspath, paths)),
             # Celery's environment variables would override the settings in BENCH_CELERY.
             **{name: "" for name in os.environ if name.startswith("CELERY_")},
         }
 
     def start(self, name: str, command: str) -> None:
         """Run `python -m` with the command."""
-        self.launch(name, sys.executable, "-m", *command.split(), environment=self._environment)
+        self.launch(name, self._python, "-m", *command.split(), environment=self._environment)
 
     async def follow(self, name: str, tally: Tally, seconds: float) -> None:
         """Add the progress of the program `name` to the tally.
@@ -77,7 +79,7 @@ class Programs(Servers):
 
 async def run_celery(system: System, load: Load, scale: float) -> Figures:
     """Run one of `CELERY_LOADS`. Latencies are not measured."""
-    programs = Programs(system.folder / f"celery-{load.work}", await system.celery_settings())
+    programs = Programs(system.folder / f"celery-{load.work}", await system.celery_settings(), system.checkout)
     try:
         async with asyncio.timeout(LOAD_S):
             if load.work == "receive":

@@ -13,8 +13,9 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from benchmarks.versus.http import Http
-from benchmarks.versus.servers import KERNEL, TICKS_PER_S, Usage, usage
+from benchmarks.versus.servers import KERNEL, TICKS_PER_S, Usages, usage
 from benchmarks.versus.system import Connection, System, Via
+from benchmarks.versus.topics import ONE_OF_MANY, TO_ALL_QUEUES, Subscriptions, check_copies
 from trimaran.cli.loadgen.load import quantiles
 
 STAMP_BYTES = 20
@@ -52,16 +53,18 @@ class Load(NamedTuple):
     seconds: float = SECONDS
     inequality: str = ""
     """How the other systems do less or other work than Trimaran, if they do."""
+    subscriptions: Subscriptions = ()
+    """The subscriptions of the topic, if the load publishes."""
 
     @property
     def label(self) -> str:
         """The heading of this load's row in the table."""
         return f"{self.name} ({self.inequality})" if self.inequality else self.name
 
-    @property
-    def for_peers(self) -> Load:
-        """The load without the fields that do not affect the other systems."""
-        return self._replace(name="", via="http", is_key=False, inequality="")
+    def as_run_by(self, system: System) -> Load:
+        """Return the load without the fields that do not affect this system."""
+        via = self.via if self.via in (*system.protocols, *system.variants) else "http"
+        return self._replace(name="", via=via, is_key=False, inequality="")
 
 
 UNCONFIRMED_ACKS = "RabbitMQ and NATS confirm no acks"
@@ -90,6 +93,11 @@ LOADS = (
     Load("sends in batches of 256", "send", 8, 256, has_new_queue=True, is_key=True),
     Load("receive and ack in batches of 256", "receive", 8, 256, inequality=UNCONFIRMED_ACKS),
     _SINGLE_RECEIVES,
+    _SINGLE_RECEIVES._replace(
+        name="single receive and confirmed ack, 64 connections",
+        via="confirmed acks",
+        inequality="RabbitMQ confirms no acks",
+    ),
     _SINGLE_RECEIVES._replace(name="single receives that carry acks, 64 connections", via="carried acks"),
     _SINGLE_RECEIVES._replace(name="single receive and ack, 64 streams", via="stream", is_key=True),
     _PACED,
@@ -101,6 +109,19 @@ LOADS = (
         via="sqs",
         is_key=True,
         inequality=f"{OWN_PROTOCOLS}; {UNCONFIRMED_ACKS}",
+    ),
+    _SINGLE_SENDS._replace(
+        name="publishes to 10 queues, 64 connections",
+        via="topic",
+        subscriptions=TO_ALL_QUEUES,
+        seconds=5.0,  # a system may confirm only a few publishes a second on each connection
+        inequality="NATS stores one copy for 10 consumers",
+    ),
+    _SINGLE_SENDS._replace(
+        name="publishes to 1 of 1,000 subscriptions, 64 connections",
+        via="topic",
+        subscriptions=ONE_OF_MANY,
+        inequality="the others match a routing key, not a filter",
     ),
 )
 FILLERS = 8
@@ -183,7 +204,19 @@ class Runner:
                 self._waiting = 0
             if load.filled_with:
                 await self._fill(int(load.filled_with * self._scale))
-            return await self._run(load, self._waiting if load.work == "receive" else int(MESSAGES_MAX * self._scale))
+            tally = Tally(self._waiting if load.work == "receive" else int(MESSAGES_MAX * self._scale))
+            if load.subscriptions:
+                return await self._publish(load, tally)
+            figures = await self._run(load, tally)
+            self._waiting += {"send": tally.messages, "receive": -tally.messages, "pace": 0}[load.work]
+            return figures
+
+    async def _publish(self, load: Load, tally: Tally) -> Figures:
+        await self._system.create_topic(load.subscriptions)
+        figures = await self._run(load, tally)
+        await check_copies(self._system.count_copies, load.subscriptions, tally.messages, load.connections)
+        await self._system.delete_topic()
+        return figures
 
     async def _fill(self, messages: int) -> None:
         connections = [await self._system.connect(number) for number in range(FILLERS)]
@@ -200,10 +233,9 @@ class Runner:
             await connection.greet()
         return connection
 
-    async def _run(self, load: Load, max_messages: int) -> Figures:
+    async def _run(self, load: Load, tally: Tally) -> Figures:
         connections = [await self._connect(number, load.via) for number in range(load.connections)]
         consumers = [await self._connect(number, load.via) for number in range(CONSUMERS if load.work == "pace" else 0)]
-        tally = Tally(max_messages)
         tasks = [asyncio.create_task(work) for work in _workers(load, connections, consumers, tally)]
         try:
             # A worker returns only if it has failed or no work is left.
@@ -219,7 +251,7 @@ class Runner:
             figures = meter.read()
             self.is_measuring.clear()
             tally.is_over = True
-            ended, _ = await asyncio.wait(tasks, timeout=DRAIN_S if tally.messages < max_messages else 0)
+            ended, _ = await asyncio.wait(tasks, timeout=DRAIN_S if tally.messages < tally.max_messages else 0)
             for task in ended:
                 task.result()
         finally:
@@ -228,7 +260,6 @@ class Runner:
             await asyncio.gather(*tasks, return_exceptions=True)
             for connection in connections + consumers:
                 connection.close()
-        self._waiting += {"send": tally.messages, "receive": -tally.messages, "pace": 0}[load.work]
         return figures
 
 
@@ -242,7 +273,7 @@ class Meter:
         self._messages = tally.messages
         self._samples = len(tally.took_s)
         self._began_s = time.perf_counter()
-        self._usage, self._client_s, self._busy_s = self._now()
+        self._usage, self._helpers, self._client_s, self._busy_s = self._now()
 
     @property
     def saw_any(self) -> bool:
@@ -251,8 +282,9 @@ class Meter:
 
     def read(self) -> Figures:
         """Return the results since the meter was created."""
-        servers, client_s, busy_s = self._now()
+        servers, helpers, client_s, busy_s = self._now()
         used = servers.since(self._usage)
+        own_s = used.cpu_s + helpers.since(self._helpers).cpu_s + client_s - self._client_s
         passed_s = time.perf_counter() - self._began_s
         messages = max(1, self._tally.messages - self._messages)
         p50_s, p99_s = quantiles(self._tally.took_s[self._samples :] or self._tally.took_s, 0.5, 0.99)
@@ -263,14 +295,15 @@ class Meter:
             cpu_us=used.cpu_s / messages * 1e6,
             written_bytes=used.written_bytes / messages,
             client_cores=(client_s - self._client_s) / passed_s,
-            other_cores=max(0.0, busy_s - self._busy_s - used.cpu_s - (client_s - self._client_s)) / passed_s,
+            other_cores=max(0.0, busy_s - self._busy_s - own_s) / passed_s,
         )
 
-    def _now(self) -> tuple[Usage, float, float]:
+    def _now(self) -> tuple[Usages, Usages, float, float]:
+        """Return the usage of the servers and of what works for them, and the CPU time of this process and of all."""
         with open("/proc/stat") as file:
             user, nice, kernel, *_ = map(int, file.readline().split()[1:])
-        busy_s = (user + nice + kernel) / TICKS_PER_S - usage([KERNEL, *self._clients]).cpu_s
-        return usage(self._system.sessions), time.process_time(), busy_s
+        busy_s = (user + nice + kernel) / TICKS_PER_S
+        return usage(self._system.sessions), usage([KERNEL, *self._clients]), time.process_time(), busy_s
 
 
 def _workers(

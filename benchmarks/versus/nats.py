@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 import json
 import secrets
+from contextlib import closing
+from typing import Any
 
 from benchmarks.local import free_ports
 from benchmarks.versus import packages
 from benchmarks.versus.servers import READY_S, Servers, output
 from benchmarks.versus.system import LOOPBACK, Via, Wire
+from benchmarks.versus.topics import KEY, QUEUES, TOPIC, Subscriptions
 from trimaran.storage.limits import KEY_WINDOW_MS
 
 STREAM = {
@@ -20,6 +23,8 @@ STREAM = {
     "num_replicas": 3,
     "duplicate_window": KEY_WINDOW_MS * 10**6,  # in nanoseconds; the default is two minutes
 }
+TOPIC_STREAM = STREAM | {"name": TOPIC, "subjects": [f"{TOPIC}.*"], "retention": "interest"}
+"""A stream that keeps each message until all consumers whose filters match have acked it."""
 CONSUMER = {"durable_name": "c", "ack_policy": "explicit", "max_ack_pending": 100_000, "ack_wait": 60 * 10**9}
 PULL_NS = 600 * 10**9
 """The expiry of a pull request, which is longer than any wait for messages."""
@@ -44,7 +49,7 @@ tls {{ cert_file: "{files.cert}", key_file: "{files.key}", handshake_first: true
 authorization {{
   users: [{{
     user: "{client.user}", password: "{client.password}"
-    permissions: {{ publish: ["q", "$JS.>"], subscribe: "_INBOX.>" }}
+    permissions: {{ publish: ["q", "{topic}.*", "$JS.>"], subscribe: "_INBOX.>" }}
   }}]
 }}
 """
@@ -59,6 +64,8 @@ class Connection(Wire):
 
     def __init__(self) -> None:
         super().__init__()
+        self.subject = b"q"
+        self.confirms_acks = False
         self._received = b""
         self._is_greeted = False
         self._responses: list[bytes] = []
@@ -77,7 +84,7 @@ class Connection(Wire):
         )
         await self.until(lambda: self._is_greeted)
 
-    async def call(self, subject: str, request: object) -> dict[str, object]:
+    async def call(self, subject: str, request: object) -> dict[str, Any]:
         """Call the JetStream API. An empty result means that there is no leader yet."""
         self._responses.clear()
         self._publish(f"$JS.API.{subject}".encode(), b"a", json.dumps(request).encode())
@@ -100,14 +107,15 @@ class Connection(Wire):
     async def send(self, bodies: list[bytes]) -> None:
         """Publish each body, and wait for all confirmations."""
         self._responses.clear()
+        to = b"%b %b.a" % (self.subject, self._inbox)
         if new_id := self.client.new_id:
             commands = [
-                b"HPUB q %b.a %d %d\r\n%b%b\r\n" % (self._inbox, len(header), len(header) + len(body), header, body)
+                b"HPUB %b %d %d\r\n%b%b\r\n" % (to, len(header), len(header) + len(body), header, body)
                 for body in bodies
                 for header in [ID_HEADER % new_id()]
             ]
         else:
-            commands = [b"PUB q %b.a %d\r\n%b\r\n" % (self._inbox, len(body), body) for body in bodies]
+            commands = [b"PUB %b %d\r\n%b\r\n" % (to, len(body), body) for body in bodies]
         self.write(b"".join(commands))
         await self.until(lambda: len(self._responses) >= len(bodies))
         for response in self._responses:
@@ -127,8 +135,14 @@ class Connection(Wire):
         return [body for _, body in messages]
 
     async def ack(self) -> None:
-        """Ack each message without waiting for a response, as clients do by default."""
-        self.write(b"".join([b"PUB %b 4\r\n+ACK\r\n" % receipt for receipt in self._receipts]))
+        """Ack each message. By default, clients ask for no confirmation."""
+        if not self.confirms_acks:
+            self.write(b"".join([b"PUB %b 4\r\n+ACK\r\n" % receipt for receipt in self._receipts]))
+            return
+        self._responses.clear()
+        for receipt in self._receipts:
+            self._publish(receipt, b"a", b"+ACK")
+        await self.until(lambda: len(self._responses) >= len(self._receipts))
 
     def data_received(self, data: bytes) -> None:
         """Parse the received data."""
@@ -166,6 +180,7 @@ class Connection(Wire):
 class Nats(Servers):
     """The three NATS servers."""
 
+    variants: tuple[Via, ...] = ("confirmed acks", "topic")
     can_deduplicate = can_encrypt = True
 
     async def start(self) -> str:
@@ -177,7 +192,7 @@ class Nats(Servers):
         sections = {"for_clients": FOR_CLIENTS, "for_servers": FOR_SERVERS, "for_storage": FOR_STORAGE}
         if self.is_deployed:
             values = {"files": self.create_credentials(), "client": self.client, "key": secrets.token_hex()}
-            sections = {name: text.format(**values) for name, text in sections.items()}
+            sections = {name: text.format(topic=TOPIC, **values) for name, text in sections.items()}
         else:
             sections = dict.fromkeys(sections, "")
         routes = ", ".join(f'"nats://127.0.0.1:{port}"' for port in ports[3:])
@@ -206,8 +221,31 @@ class Nats(Servers):
         await connection.create_with_retries("CONSUMER.DURABLE.CREATE.q.c", {"stream_name": "q", "config": CONSUMER})
         connection.close()
 
+    async def create_topic(self, subscriptions: Subscriptions) -> None:
+        """Create a stream with a consumer for each queue. A subscription with a key is a filter of its consumer."""
+        with closing(await self.connect(0)) as connection:
+            await connection.create_with_retries(f"STREAM.CREATE.{TOPIC}", TOPIC_STREAM)
+            for queue in QUEUES:
+                filters = [f"{TOPIC}.{each.key}" for each in subscriptions if each.queue == queue and each.key]
+                config = CONSUMER | {"durable_name": queue, "filter_subjects": filters}
+                request = {"stream_name": TOPIC, "config": config}
+                await connection.create_with_retries(f"CONSUMER.DURABLE.CREATE.{TOPIC}.{queue}", request)
+
+    async def count_copies(self, queue: str) -> int:
+        """Return the number of messages that wait for a consumer, or -1 if it does not respond."""
+        with closing(await self.connect(0)) as connection:
+            return int((await connection.call(f"CONSUMER.INFO.{TOPIC}.{queue}", {})).get("num_pending", -1))
+
+    async def delete_topic(self) -> None:
+        """Delete the stream with its consumers."""
+        with closing(await self.connect(0)) as connection:
+            await connection.call(f"STREAM.DELETE.{TOPIC}", {})
+
     async def connect(self, number: int, via: Via = "http") -> Connection:
         """Connect to the servers in round-robin order."""
         connection = await Connection.open(self.ports[number % 3], self.client)
         await connection.greet()
+        connection.confirms_acks = via == "confirmed acks"
+        if via == "topic":
+            connection.subject = f"{TOPIC}.{KEY}".encode()
         return connection

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import ssl
+from contextlib import closing
 from pathlib import Path
 from struct import pack, unpack_from
 
@@ -11,6 +13,7 @@ from benchmarks.local import free_ports
 from benchmarks.versus import packages
 from benchmarks.versus.servers import READY_S, Certificate, Missing, Servers, output
 from benchmarks.versus.system import LOOPBACK, Via, Wire
+from benchmarks.versus.topics import KEY, QUEUES, TOPIC, Subscriptions
 
 NODES = ("r0@localhost", "r1@localhost", "r2@localhost")
 ON_LOOPBACK = "-kernel inet_dist_use_interface {127,0,0,1}"
@@ -54,8 +57,14 @@ OPEN = (10, 40)
 OPEN_OK = (10, 41)
 CHANNEL_OPEN = (20, 10)
 CHANNEL_OPEN_OK = (20, 11)
+EXCHANGE_DECLARE = (40, 10)
+EXCHANGE_DECLARE_OK = (40, 11)
+EXCHANGE_DELETE = (40, 20)
+EXCHANGE_DELETE_OK = (40, 21)
 QUEUE_DECLARE = (50, 10)
 QUEUE_DECLARE_OK = (50, 11)
+QUEUE_BIND = (50, 20)
+QUEUE_BIND_OK = (50, 21)
 QUEUE_DELETE = (50, 40)
 QUEUE_DELETE_OK = (50, 41)
 QOS = (60, 10)
@@ -89,10 +98,17 @@ def call(method: Method, arguments: bytes = b"", channel: int = 1) -> bytes:
     return frame(METHOD, channel, pack(">HH", *method) + arguments)
 
 
+def named(*names: str) -> bytes:
+    """Encode the start of a method's arguments: a reserved field, and these names."""
+    return pack(">H", 0) + b"".join(short(name.encode()) for name in names)
+
+
 QUORUM = long(
     short(b"x-queue-type") + b"S" + long(b"quorum") + short(b"x-quorum-initial-group-size") + b"I" + pack(">i", 3)
 )
-PUBLISH_TO_QUEUE = call(PUBLISH, pack(">H", 0) + short(b"") + short(b"q") + b"\0")
+PUBLISH_TO_QUEUE = call(PUBLISH, named("", "q") + b"\0")
+PUBLISH_TO_TOPIC = call(PUBLISH, named(TOPIC, KEY) + b"\0")
+DURABLE = b"\2"
 PERSISTENT = (1 << 12, 2)
 """The property flag for the delivery mode, and the mode that makes a message persistent."""
 
@@ -102,6 +118,8 @@ class Connection(Wire):
 
     def __init__(self) -> None:
         super().__init__()
+        self.publish = PUBLISH_TO_QUEUE
+        self._declared_messages = 0
         self._received = b""
         self._responded: Method | None = None
         self._sent = 0
@@ -120,11 +138,27 @@ class Connection(Wire):
         await self._request(call(CHANNEL_OPEN, short(b"")), CHANNEL_OPEN_OK)
         await self._request(call(CONFIRM, b"\0"), CONFIRM_OK)
 
-    async def recreate_queue(self) -> None:
-        """Delete and recreate the queue."""
-        await self._request(call(QUEUE_DELETE, pack(">H", 0) + short(b"q") + b"\0"), QUEUE_DELETE_OK)
-        durable = b"\2"
-        await self._request(call(QUEUE_DECLARE, pack(">H", 0) + short(b"q") + durable + QUORUM), QUEUE_DECLARE_OK)
+    async def declare_queue(self, name: str) -> int:
+        """Create a quorum queue unless it exists, and return the number of its ready messages."""
+        await self._request(call(QUEUE_DECLARE, named(name) + DURABLE + QUORUM), QUEUE_DECLARE_OK)
+        return self._declared_messages
+
+    async def delete_queue(self, name: str) -> None:
+        """Delete a queue if it exists."""
+        await self._request(call(QUEUE_DELETE, named(name) + b"\0"), QUEUE_DELETE_OK)
+
+    async def declare_exchange(self, kind: str) -> None:
+        """Create the topic's exchange."""
+        await self._request(call(EXCHANGE_DECLARE, named(TOPIC, kind) + DURABLE + long(b"")), EXCHANGE_DECLARE_OK)
+
+    async def delete_exchange(self) -> None:
+        """Delete the topic's exchange with its bindings."""
+        await self._request(call(EXCHANGE_DELETE, named(TOPIC) + b"\0"), EXCHANGE_DELETE_OK)
+
+    async def bind(self, subscriptions: Subscriptions) -> None:
+        """Bind queues to the topic's exchange."""
+        for queue, key in subscriptions:
+            await self._request(call(QUEUE_BIND, named(queue, TOPIC, key) + b"\0" + long(b"")), QUEUE_BIND_OK)
 
     async def send(self, bodies: list[bytes]) -> None:
         """Publish each, and wait until all are confirmed."""
@@ -133,7 +167,7 @@ class Connection(Wire):
         self.write(
             b"".join(
                 [
-                    PUBLISH_TO_QUEUE
+                    self.publish
                     + frame(HEADER, 1, pack(">HHQHB", PUBLISH[0], 0, len(body), *PERSISTENT))
                     + frame(BODY, 1, body)
                     for body in bodies
@@ -151,7 +185,7 @@ class Connection(Wire):
             await self._request(
                 call(QOS, pack(">IHB", 0, max_messages if max_messages == 1 else 2 * max_messages, 0)), QOS_OK
             )
-            await self._request(call(CONSUME, pack(">H", 0) + short(b"q") + short(b"") + b"\0" + long(b"")), CONSUME_OK)
+            await self._request(call(CONSUME, named("q", "") + b"\0" + long(b"")), CONSUME_OK)
         await self.until(lambda: bool(self._messages))
         messages, self._messages = self._messages, []
         self._ackable = self._last_tag
@@ -189,6 +223,8 @@ class Connection(Wire):
                 self._unconfirmed.discard(tag)
         elif method in RESPONSES:
             self._responded = method
+            if method == QUEUE_DECLARE_OK:
+                (self._declared_messages,) = unpack_from(">I", received, at + 5 + received[at + 4])
         else:
             self.fail(f"RabbitMQ called {method}: {received[at + 4 : at + 200]!r}")
 
@@ -199,11 +235,15 @@ class Connection(Wire):
 
 
 RESPONSES = {START, TUNE, OPEN_OK, CHANNEL_OPEN_OK, CONFIRM_OK, QUEUE_DECLARE_OK, QUEUE_DELETE_OK, QOS_OK, CONSUME_OK}
+RESPONSES |= {EXCHANGE_DECLARE_OK, EXCHANGE_DELETE_OK, QUEUE_BIND_OK}
+BINDERS = 10
+"""The number of connections that create a topic's bindings."""
 
 
 class RabbitMQ(Servers):
     """The three RabbitMQ nodes, and the epmd daemon through which they find each other."""
 
+    variants: tuple[Via, ...] = ("topic",)
     can_run_celery = True
 
     async def start(self) -> str:
@@ -265,9 +305,34 @@ class RabbitMQ(Servers):
 
     async def recreate_queue(self) -> None:
         """Delete and recreate the queue."""
-        connection = await self.connect(0)
-        await connection.recreate_queue()
-        connection.close()
+        with closing(await self.connect(0)) as connection:
+            await connection.delete_queue("q")
+            await connection.declare_queue("q")
+
+    async def create_topic(self, subscriptions: Subscriptions) -> None:
+        """Bind quorum queues to the fastest exchange that fits: `direct` for keys, and otherwise `fanout`."""
+
+        async def bind(some: Subscriptions) -> None:
+            with closing(await self.connect(0)) as connection:
+                await connection.bind(some)
+
+        with closing(await self.connect(0)) as connection:
+            await connection.declare_exchange("direct" if subscriptions[0].key else "fanout")
+            for queue in QUEUES:
+                await connection.declare_queue(queue)
+        await asyncio.gather(*(bind(subscriptions[first::BINDERS]) for first in range(BINDERS)))
+
+    async def count_copies(self, queue: str) -> int:
+        """Return the number of ready messages."""
+        with closing(await self.connect(0)) as connection:
+            return await connection.declare_queue(queue)
+
+    async def delete_topic(self) -> None:
+        """Delete the exchange and its queues."""
+        with closing(await self.connect(0)) as connection:
+            await connection.delete_exchange()
+            for queue in QUEUES:
+                await connection.delete_queue(queue)
 
     async def celery_settings(self) -> dict[str, object]:
         """Use a quorum queue and publisher confirms. The reply queues of `rpc://` are not durable."""
@@ -285,6 +350,8 @@ class RabbitMQ(Servers):
         """Connect to the nodes in round-robin order."""
         connection = await Connection.open(self.ports[number % 3], self.client)
         await connection.greet()
+        if via == "topic":
+            connection.publish = PUBLISH_TO_TOPIC
         return connection
 
 

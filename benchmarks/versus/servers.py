@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.versus.system import BARE, LOOPBACK, Client, Via, random_id, trusting
+from benchmarks.versus.topics import Subscriptions
 from trimaran.cluster.runtime.process import die_with_parent
 from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, issue
 
@@ -38,6 +39,8 @@ class Servers:
     """The processes of one system. Each is a session leader, and its children belong to its session."""
 
     protocols: tuple[Via, ...] = ("http",)
+    variants: tuple[Via, ...] = ()
+    checkout: Path | None = None
     can_deduplicate = can_encrypt = can_run_celery = False
 
     def __init__(self, folder: Path, *, is_deployed: bool = False) -> None:
@@ -116,6 +119,18 @@ class Servers:
         """Return the most durable settings with which Celery can use this system, if `can_run_celery`."""
         raise NotImplementedError
 
+    async def create_topic(self, subscriptions: Subscriptions) -> None:
+        """Create the topic, its queues and these subscriptions, if `variants` has "topic"."""
+        raise NotImplementedError
+
+    async def count_copies(self, queue: str) -> int:
+        """Return the number of messages in one of the topic's queues."""
+        raise NotImplementedError
+
+    async def delete_topic(self) -> None:
+        """Delete the topic and its queues."""
+        raise NotImplementedError
+
     def log_tail(self) -> str:
         """Return the last lines of each process's log."""
         return "\n".join(
@@ -123,6 +138,11 @@ class Servers:
             for log in sorted(self.folder.glob("*.log"))
             for line in log.read_text(errors="replace").strip().splitlines()[-3:]
         )
+
+
+def python_of(checkout: Path) -> str:
+    """Return the interpreter of a checkout's virtual environment."""
+    return str(checkout / ".venv/bin/python")
 
 
 def cancel_on_sigterm() -> None:
@@ -144,29 +164,41 @@ async def output(*argv: str | Path, environment: Mapping[str, str] | None = None
 
 
 class Usage(NamedTuple):
-    """The resources that processes have used since they started."""
+    """The resources that processes have used."""
 
     cpu_s: float
     written_bytes: int
 
-    def since(self, before: Usage) -> Usage:
-        """Return the usage since `before`."""
-        return Usage(self.cpu_s - before.cpu_s, self.written_bytes - before.written_bytes)
+
+class Usages(dict[str, Usage]):
+    """The usage of each process since it started, by process ID."""
+
+    def since(self, before: Usages) -> Usage:
+        """Sum the usage since `before` of the processes that still run.
+
+        A difference of two totals would subtract the whole life of a process that has exited in between, as the
+        kernel's idle worker threads do.
+        """
+        pairs = [(now, before.get(process, Usage(0, 0))) for process, now in self.items()]
+        return Usage(
+            sum(now.cpu_s - then.cpu_s for now, then in pairs),
+            sum(now.written_bytes - then.written_bytes for now, then in pairs),
+        )
 
 
-def usage(sessions: Iterable[int]) -> Usage:
-    """Sum the usage of all processes in these sessions. Only bytes that reach the storage layer count as written."""
+def usage(sessions: Iterable[int]) -> Usages:
+    """Read the usage of all processes in these sessions. Only bytes that reach the storage layer count as written."""
     wanted = set(sessions)
-    cpu_ticks = 0
-    written_bytes = 0
+    found = Usages()
     for process in Path("/proc").glob("[0-9]*"):
         try:
             # After the name, which may contain anything: state, parent, group, session, and so on (man 5 proc).
             fields = (process / "stat").read_text().rpartition(")")[2].split()
             if int(fields[3]) in wanted:
-                cpu_ticks += int(fields[11]) + int(fields[12])
+                cpu_s = (int(fields[11]) + int(fields[12])) / TICKS_PER_S
+                found[process.name] = Usage(cpu_s, 0)  # only root may read a kernel thread's `io`
                 io = dict(line.split(": ") for line in (process / "io").read_text().splitlines())
-                written_bytes += int(io["write_bytes"])
+                found[process.name] = Usage(cpu_s, int(io["write_bytes"]))
         except (FileNotFoundError, ProcessLookupError, PermissionError):  # it has just exited, or is a kernel thread
             continue
-    return Usage(cpu_ticks / TICKS_PER_S, written_bytes)
+    return found

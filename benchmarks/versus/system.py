@@ -11,11 +11,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Literal, NamedTuple, Protocol, Self, cast
 
+from benchmarks.versus.topics import Subscriptions
 from trimaran.common.pem import context_trusting
 
 ANSWER_S = 30.0
-Via = Literal["http", "carried acks", "stream", "sqs"]
-"""The protocol that Trimaran is measured with. Each other system has only one."""
+Via = Literal["http", "carried acks", "stream", "sqs", "confirmed acks", "topic"]
+"""The way in which a connection sends and receives. A system treats those that it lacks like the first."""
 LOOPBACK = "127.0.0.1"
 
 
@@ -76,6 +77,10 @@ class System(Protocol):
     listeners: list[tuple[str, int]]
     """The addresses at which the servers accept clients and each other."""
     protocols: tuple[Via, ...]
+    variants: tuple[Via, ...]
+    """The ways to use the system that differ from the plain one, besides its protocols."""
+    checkout: Path | None
+    """The checkout whose code the servers and Celery run, unless it is this one."""
     can_deduplicate: bool
     can_encrypt: bool
     can_run_celery: bool
@@ -91,6 +96,15 @@ class System(Protocol):
 
     async def recreate_queue(self) -> None:
         """Create the queue, deleting it first if it exists."""
+
+    async def create_topic(self, subscriptions: Subscriptions) -> None:
+        """Create the topic, its queues and these subscriptions, if `variants` has "topic"."""
+
+    async def count_copies(self, queue: str) -> int:
+        """Return the number of messages in one of the topic's queues."""
+
+    async def delete_topic(self) -> None:
+        """Delete the topic and its queues."""
 
     async def connect(self, number: int, via: Via = "http") -> Connection:
         """Connect to a server, in round-robin order if all of them accept requests."""

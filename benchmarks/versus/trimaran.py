@@ -15,8 +15,9 @@ import msgspec
 
 from benchmarks.versus import sqs, stream
 from benchmarks.versus.http import Http
-from benchmarks.versus.servers import POLL_S, READY_S, Missing, Servers, output
+from benchmarks.versus.servers import POLL_S, READY_S, Missing, Servers, output, python_of
 from benchmarks.versus.system import Client, Via, random_id, trusting
+from benchmarks.versus.topics import KEY, QUEUES, TOPIC, Subscription, Subscriptions
 from trimaran import __version__
 from trimaran.api.access.sealing import SEAL_KEY, make
 from trimaran.cluster.runtime.process import python
@@ -29,6 +30,8 @@ RAFT_PORT = 18_900
 COMMAND = python("trimaran.cli.main")
 KIND = "application/msgpack"
 WAIT_MS = 10_000
+SUBSCRIBERS = 20
+"""The number of connections that create a topic's subscriptions."""
 
 
 @cache
@@ -42,13 +45,17 @@ class Connection(Http):
 
     def __init__(self) -> None:
         super().__init__()
-        self.carries_acks = False
+        self.via: Via = "http"
         self._receipts: list[str] = []
 
     async def send(self, bodies: list[bytes]) -> None:
         """Send all bodies in one request, which has one idempotency key."""
         key = b"Idempotency-Key: %b\r\n" % self.client.new_id() if self.client.new_id else b""
-        await self.request("POST", "/v1/queues/q/messages", {"messages": [{"body": body} for body in bodies]}, key)
+        if self.via == "topic":
+            messages = [{"body": body, "attributes": {"key": KEY}} for body in bodies]
+            await self.request("POST", f"/v1/topics/{TOPIC}/messages", {"messages": messages}, key)
+        else:
+            await self.request("POST", "/v1/queues/q/messages", {"messages": [{"body": body} for body in bodies]}, key)
 
     async def receive(self, max_messages: int) -> list[bytes]:
         """Long-poll until messages arrive."""
@@ -62,7 +69,7 @@ class Connection(Http):
 
     async def ack(self) -> None:
         """Ack all receipts in one request, unless the next receive carries them."""
-        if not self.carries_acks:
+        if self.via != "carried acks":
             await self.request("POST", "/v1/queues/q/ack", {"receipts": self._receipts})
             self._receipts = []
 
@@ -80,6 +87,7 @@ class Trimaran(Servers):
     """The three Trimaran nodes."""
 
     protocols: tuple[Via, ...] = ("http", "stream", "sqs")
+    variants: tuple[Via, ...] = ("carried acks", "topic")
     can_deduplicate = can_encrypt = can_run_celery = True
     more_settings = ""
     """Tables that are appended to the settings of deployed nodes."""
@@ -88,7 +96,9 @@ class Trimaran(Servers):
         self, folder: Path, *, is_deployed: bool = False, port_offset: int = 0, command: Sequence[str] = COMMAND
     ) -> None:
         super().__init__(folder, is_deployed=is_deployed)
-        self._command = command
+        self._command = (python_of(self.checkout), *COMMAND[1:]) if self.checkout else command
+        if self.checkout:
+            port_offset += 1  # the killed gateways of this checkout's turn may still hold their ports
         self._http_port = HTTP_PORT + port_offset
         self._raft_port = RAFT_PORT + port_offset
         self._admin = self.client
@@ -111,6 +121,8 @@ class Trimaran(Servers):
             self._admin = await self._create_key({"roles": ["admin"]})
             self.client = await self._create_key({"roles": ["producer", "consumer"], "queues": ["q*"]})
             await self._wait_for_status("/v1/queues", 200)
+        if self.checkout:
+            return f"Baseline {(await output(*self._command, '--version')).strip()}"
         return f"Trimaran {__version__}"
 
     async def _launch_bare(self) -> None:
@@ -152,6 +164,32 @@ class Trimaran(Servers):
             await connection.status("DELETE", f"/v1/queues/{name}")
             await connection.request("PUT", f"/v1/queues/{name}", {})
 
+    async def create_topic(self, subscriptions: Subscriptions) -> None:
+        """Create the topic and its queues. A subscription with a key filters on an attribute."""
+
+        async def subscribe(numbered: list[tuple[int, Subscription]]) -> None:
+            with closing(await self.connect_as_admin()) as connection:
+                for number, (queue, key) in numbered:
+                    params = {"queue": queue, **({"filter": {"key": [key]}} if key else {})}
+                    await connection.request("PUT", f"/v1/topics/{TOPIC}/subscriptions/s{number}", params)
+
+        await asyncio.gather(*map(self.recreate_queue, QUEUES))
+        with closing(await self.connect_as_admin()) as connection:
+            await connection.request("PUT", f"/v1/topics/{TOPIC}", {})
+        numbered = list(enumerate(subscriptions))
+        await asyncio.gather(*(subscribe(numbered[first::SUBSCRIBERS]) for first in range(SUBSCRIBERS)))
+
+    async def count_copies(self, queue: str) -> int:
+        """Return the number of ready messages."""
+        with closing(await self.connect_as_admin()) as connection:
+            return int((await connection.request("GET", f"/v1/queues/{queue}"))["ready"])
+
+    async def delete_topic(self) -> None:
+        """Delete the topic and its queues."""
+        with closing(await self.connect_as_admin()) as connection:
+            for path in (f"topics/{TOPIC}", *(f"queues/{queue}" for queue in QUEUES)):
+                await connection.call(_head("DELETE", f"/v1/{path}", connection.host, connection.authorization), b"")
+
     async def celery_settings(self) -> dict[str, object]:
         """Return settings that name all nodes. Celery creates queues, so its key has the role `manager`."""
         login = ""
@@ -175,7 +213,7 @@ class Trimaran(Servers):
         if via == "sqs":
             return await sqs.Connection.open(self._http_port, self.client, _host(number))
         connection = await Connection.open(self._http_port, self.client, _host(number))
-        connection.carries_acks = via == "carried acks"
+        connection.via = via
         return connection
 
     async def connect_stream(self, number: int) -> stream.Connection:
@@ -183,6 +221,15 @@ class Trimaran(Servers):
         opened = await stream.Connection.open(self._http_port, self.client, _host(number))
         await opened.greet()
         return opened
+
+
+def baseline(root: Path) -> type[Trimaran]:
+    """Return the system that runs the code of another checkout."""
+
+    class Baseline(Trimaran):
+        checkout = root
+
+    return Baseline
 
 
 def _host(number: int) -> str:
