@@ -175,6 +175,8 @@ AUDIT_FILES_LEVEL = 13
 """A replica that supports this level lets gateways read and copy its audit files (`cluster.client.audit_files`)."""
 DRY_RUNS_LEVEL = 13
 """A dry run of a publish has the options of its messages, and reports the outcome of the real rule."""
+LISTS_BY_IDS_LEVEL = 13
+"""`Browse` can select messages by their ids."""
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

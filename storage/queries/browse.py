@@ -13,10 +13,11 @@ from itertools import islice
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END
-from trimaran.storage.lookup import find_chunk, find_queue, state_of
+from trimaran.storage.lookup import find_chunk, find_queue, segments_after, state_of
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.search import BrowseByState, Browsed, CountRetries, RetryCount
 from trimaran.storage.queries.boundaries import state_entered_ms
+from trimaran.storage.queries.due_segments import DueSegments
 from trimaran.storage.queries.message_summaries import Located, Page, is_nacked, is_retrying
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.queries.task_names import Call
@@ -29,8 +30,8 @@ TIMED_STATES = ("leased", "delayed")
 
 _Place = tuple[int, int]
 """A position in a listing: a due time (0 in listings by id) and a message id."""
-_Step = tuple[_Place, int, Chunk | None]
-"""A chunk, with the place at which a scan that has not read it yet resumes, and its id."""
+_Step = tuple[_Place, int, Chunk | None, list[Segment]]
+"""The place at which a scan resumes if it ends before this step, a chunk's id, the chunk, and the segments to visit."""
 
 
 def answer(state: State, query: BrowseByState) -> Browsed | Refused:
@@ -45,13 +46,14 @@ def answer(state: State, query: BrowseByState) -> Browsed | Refused:
     start = query.after_ms, query.after_id
     last = None
     cost = 0
-    for resume, chunk_id, chunk in _steps(state, queue, query) if total else ():
-        if cost >= SCAN_COST_MAX and resume != start:
+    due = DueSegments(state, queue)
+    for resume, chunk_id, chunk, segments in _steps(state, queue, query, due) if total else ():
+        if (cost >= SCAN_COST_MAX or due.is_spent) and resume != start:
             return page.outcome(total, resume)
-        cost += 1 if chunk is None else len(chunk.segments)
+        cost += len(segments) or 1
         if chunk is None:
             continue
-        for segment, position in _selected(queue, query, resume[0], chunk_id, chunk):
+        for segment, position in _selected(queue, query, resume[0], chunk_id, segments):
             if len(page.messages) >= query.limit or page.bytes_left <= 0:
                 return page.outcome(total, last)
             message = Located(chunk_id, chunk, segment, chunk_id + position)
@@ -82,13 +84,14 @@ def count_retries(state: State, query: CountRetries) -> RetryCount | Refused:
     last = query.after_ms, query.after_id
     count = 0
     cost = 0
-    for resume, chunk_id, chunk in _by_due_time(state, queue, delayed) if queue.delayed else ():
-        if cost >= SCAN_COST_MAX and resume != (query.after_ms, query.after_id):
+    due = DueSegments(state, queue)
+    for resume, chunk_id, chunk, segments in _by_due_time(state, queue, delayed, due) if queue.delayed else ():
+        if (cost >= SCAN_COST_MAX or due.is_spent) and resume != (query.after_ms, query.after_id):
             return RetryCount(count, resume)
-        cost += 1 if chunk is None else len(chunk.segments)
+        cost += len(segments) or 1
         if chunk is None:
             continue
-        for segment, position in _selected(queue, delayed, resume[0], chunk_id, chunk):
+        for segment, position in _selected(queue, delayed, resume[0], chunk_id, segments):
             if page.bytes_left <= 0:
                 return RetryCount(count, last)
             call = None
@@ -99,9 +102,9 @@ def count_retries(state: State, query: CountRetries) -> RetryCount | Refused:
     return RetryCount(count, None)
 
 
-def _steps(state: State, queue: Queue, query: BrowseByState) -> Iterator[_Step]:
+def _steps(state: State, queue: Queue, query: BrowseByState, due: DueSegments) -> Iterator[_Step]:
     if query.state in TIMED_STATES:
-        return _by_due_time(state, queue, query)
+        return _by_due_time(state, queue, query, due)
     if query.oldest_first:
         return _oldest_first(state, queue, query.after_id)
     before = query.after_id or (_end_of_dead(state, queue) if query.state == "dead" else queue.next_id)
@@ -112,32 +115,29 @@ def _oldest_first(state: State, queue: Queue, after: int) -> Iterator[_Step]:
     found = find_chunk(state, queue, after + 1)
     for key, record in state.scan(keys.chunk_prefix(queue.number), keys.u64(after + 1 if found is None else found[0])):
         chunk_id = keys.read_u64(key[5:])
-        yield (0, max(after, chunk_id - 1)), chunk_id, records.decode_chunk(record)
+        chunk = records.decode_chunk(record)
+        yield (0, max(after, chunk_id - 1)), chunk_id, chunk, chunk.segments
 
 
 def _newest_first(state: State, queue: Queue, before: int) -> Iterator[_Step]:
     while found := state.floor(keys.chunk_prefix(queue.number), keys.u64(before - 1)):
         chunk_id = keys.read_u64(found[0][5:])
-        yield (0, before), chunk_id, records.decode_chunk(found[1])
+        chunk = records.decode_chunk(found[1])
+        yield (0, before), chunk_id, chunk, chunk.segments
         before = chunk_id
 
 
 def _end_of_dead(state: State, queue: Queue) -> int:
     """Return an id above all dead messages. They usually precede the backlog, which is then skipped."""
     left = queue.dead
-    segments = (
-        (chunk_id, segment)
-        for _, chunk_id, chunk in _oldest_first(state, queue, 0)
-        for segment in (chunk.segments if chunk is not None else ())
-    )
-    for chunk_id, segment in islice(segments, SCAN_COST_MAX):
+    for chunk_id, _, segment in islice(segments_after(state, queue, 0), SCAN_COST_MAX):
         left -= segment.count if segment.due_ms == DEAD else 0
         if not left:
             return chunk_id + segment.first + segment.count
     return queue.next_id
 
 
-def _by_due_time(state: State, queue: Queue, query: BrowseByState) -> Iterator[_Step]:
+def _by_due_time(state: State, queue: Queue, query: BrowseByState, due: DueSegments) -> Iterator[_Step]:
     found = find_chunk(state, queue, query.after_id + 1)
     number = keys.u32(queue.number)
     start = query.after_ms, query.after_id + 1 if found is None else found[0]
@@ -147,9 +147,9 @@ def _by_due_time(state: State, queue: Queue, query: BrowseByState) -> Iterator[_
     for timer in heapq.merge(own, shared):
         if timer != previous:  # a chunk may have the same timer in both lanes
             due_ms, chunk_id = previous = timer
-            record = state.get(keys.chunk_key(queue.number, chunk_id)) if chunk_id else None
+            chunk, segments = due.at(due_ms, chunk_id)
             resume = max((query.after_ms, query.after_id), (due_ms, max(0, chunk_id - 1)))
-            yield resume, chunk_id, None if record is None else records.decode_chunk(record)
+            yield resume, chunk_id, chunk, segments
 
 
 def _timers(state: State, prefix: bytes, marker: bytes, start: _Place) -> Iterator[_Place]:
@@ -173,14 +173,13 @@ def _timers(state: State, prefix: bytes, marker: bytes, start: _Place) -> Iterat
 
 
 def _selected(
-    queue: Queue, query: BrowseByState, due_ms: int, chunk_id: int, chunk: Chunk
+    queue: Queue, query: BrowseByState, due_ms: int, chunk_id: int, segments: list[Segment]
 ) -> Iterator[tuple[Segment, int]]:
-    """Yield the messages of a chunk that belong to the listing and follow its start, as segments and positions."""
-    is_timed = query.state in TIMED_STATES
-    is_ascending = is_timed or query.oldest_first
+    """Yield the messages of `segments` that belong to the listing and follow its start, as segments and positions."""
+    is_ascending = query.state in TIMED_STATES or query.oldest_first
     after = query.after_id if due_ms == query.after_ms else 0
-    for segment in chunk.segments if is_ascending else reversed(chunk.segments):
-        if _matches(queue, query, segment) and (not is_timed or segment.due_ms == due_ms):
+    for segment in segments if is_ascending else reversed(segments):
+        if _matches(queue, query, segment):
             first = segment.first
             end = segment.first + segment.count
             if is_ascending:

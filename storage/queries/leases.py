@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from trimaran.storage import keys, records
+from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLeases
 from trimaran.storage.operations.settle import Claim
+from trimaran.storage.queries.due_segments import DueSegments
 
-SEGMENTS_LOOKED_AT = 2000
+SEGMENTS_LOOKED_AT = 1000
 """Segments after which a scan ends: a few milliseconds."""
 
 
@@ -22,23 +23,22 @@ def answer(state: State, query: FindAbandonedLeases) -> AbandonedLeases | Refuse
     consumers = set(query.consumers)
     claims = list[Claim]()
     unseen = queue.leased if consumers else 0
+    due = DueSegments(state, queue)
     looked_at = 0
     expiries = list[int]()
     resume = None
     for key, _ in state.scan(prefix, query.start):
         if not unseen:  # the remaining timers are those of delays, of which there may be millions
             break
-        if looked_at >= SEGMENTS_LOOKED_AT:
+        if looked_at >= SEGMENTS_LOOKED_AT or due.is_spent:
             resume = key[len(prefix) :]
             break
         due_ms, _, subject = keys.read_timer(key)
-        number, chunk_id = keys.read_chunk_subject(subject)
-        record = state.get(keys.chunk_key(number, chunk_id))
-        assert record is not None, "a chunk's timers are deleted with it"
-        segments = records.decode_chunk(record).segments
+        _, chunk_id = keys.read_chunk_subject(subject)
+        _, segments = due.at(due_ms, chunk_id)
         looked_at += len(segments)
         for segment in segments:
-            if segment.token > 0 and segment.due_ms == due_ms:
+            if segment.token > 0:
                 unseen -= segment.count
                 if segment.consumer in consumers:
                     claims.append(Claim(segment.token, chunk_id + segment.first, segment.count))

@@ -41,17 +41,20 @@ from trimaran.storage.operations.redrive import (
 )
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, REDRIVE_FILTER, REDRIVE_NOT_FOUND, Refused
 from trimaran.storage.queries.reason_types import reason_type
+from trimaran.storage.queries.task_counts import TaskCount, count_tasks
 from trimaran.storage.queries.task_names import task_name
 from trimaran.storage.records import Chunk, DeadLetterInfo, Queue, Redrive, RedriveFilter, Segment
 from trimaran.storage.records.tasks import SelectiveRedrive
 from trimaran.storage.rules.redrive import destination, is_dead_letter, is_undoable, selection_of, widened
 from trimaran.storage.work import rates, tracebacks
+from trimaran.storage.work.deliveries import fitting
 from trimaran.storage.work.segments import message_sizes
 
 BYTES_PER_SEGMENT = 2048
 """A scan may visit only a limited number of segments (runs of messages with the same state). A scan that groups by task
 also reads message bodies. Reading this many bytes of bodies counts as visiting one segment.
 """
+RANGE_BYTES_MAX = 256 * 1024
 _IdRange = tuple[int, Chunk, DeadLetterInfo | None, range]
 
 
@@ -368,30 +371,35 @@ def _group(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) ->
         after = ids[-1]
         if dead is None:
             continue
-        task = ""
+        counts = [TaskCount("", len(ids), 0, len(ids) - 1)]
         if isinstance(query, GroupByTask):
-            (message,) = read_messages(state, chunk, after - chunk_id, after - chunk_id + 1)
-            left -= len(message.data) // BYTES_PER_SEGMENT
-            task = task_name(message.body)
-        one = DeadLetterGroup(dead.reason, dead.queue, len(ids), ids[0], after, dead.at_ms, dead.at_ms)
-        key = (task, dead.reason, dead.queue)
-        groups[key] = joined(groups[key], one) if key in groups else one
+            counts, has_read = count_tasks(state, chunk, ids[0] - chunk_id, len(ids))
+            read_bytes = sum(message_sizes(chunk, ids[0] - chunk_id, len(ids))) if has_read else 0
+            left -= len(ids if has_read else counts) - 1 + read_bytes // BYTES_PER_SEGMENT
+        for task, count, first, last in counts:
+            one = DeadLetterGroup(dead.reason, dead.queue, count, ids[first], ids[last], dead.at_ms, dead.at_ms)
+            key = (task, dead.reason, dead.queue)
+            groups[key] = joined(groups[key], one) if key in groups else one
     if isinstance(query, GroupByTask):
         return TaskGroups(list(groups.values()), after, complete, [key[0] for key in groups])
     return DeadLetterGroups(list(groups.values()), after, complete)
 
 
 def _id_ranges(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) -> Iterator[_IdRange]:
-    """Yield ranges of message ids, such that all messages in one range belong to the same group of the result.
+    """Yield ranges of message ids whose messages share their dead-letter details.
 
-    A range is normally a whole segment, whose messages share their dead-letter details. For `GroupByTask`, each dead
-    letter is a range of its own, because each body may name a different task.
+    A range is normally a whole segment. `GroupByTask` reads the bodies of a range at once, so its ranges are limited to
+    `RANGE_BYTES_MAX`, or to one message.
     """
     for chunk_id, chunk, segment in segments_after(state, queue, query.after):
         ids = range(max(chunk_id + segment.first, query.after + 1), chunk_id + segment.first + segment.count)
         dead = segment.dead if is_dead_letter(queue, segment) else None
-        size = 1 if dead is not None and isinstance(query, GroupByTask) else segment.count
-        yield from ((chunk_id, chunk, dead, ids[at : at + size]) for at in range(0, len(ids), size))
+        while ids:
+            count = len(ids)
+            if count > 1 and dead is not None and isinstance(query, GroupByTask):
+                count, _ = fitting(message_sizes(chunk, ids[0] - chunk_id, count), RANGE_BYTES_MAX, at_least=1)
+            yield chunk_id, chunk, dead, ids[:count]
+            ids = ids[count:]
 
 
 def joined(one: DeadLetterGroup, other: DeadLetterGroup) -> DeadLetterGroup:

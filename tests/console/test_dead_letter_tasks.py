@@ -150,3 +150,25 @@ async def test_task_grouping_command_counts_the_whole_queue(monkeypatch, capsys)
         _, output, _ = await Shell(visitor.node, monkeypatch, capsys)("reasons", "jobs", "--group-by=task", "--json")
         found = json.loads(output)
         assert (found["complete"], found["groups"][0]["count"]) == (True, 11)
+
+
+async def test_task_grouping_reads_each_body_once_and_follows_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with visited() as visitor:
+        node, store = visitor.node, visitor.node.client.store
+
+        async def groups() -> list[tuple[str, int, int, int]]:
+            found = (await ask(node, "GET", f"{JOBS}/dead-letters?group_by=task"))["groups"]
+            return [(each["task"], each["count"], each["first_id"], each["last_id"]) for each in found]
+
+        await fail(node, "KeyError", "", "rare", *[""] * 298)
+        assert await groups() == [("", 299, 1, 300), ("rare", 1, 2, 2)]
+        with monkeypatch.context() as patch:
+            patch.setattr(store, "read", None)
+            assert await groups() == [("", 299, 1, 300), ("rare", 1, 2, 2)]
+        await ask(node, "DELETE", f"{JOBS}/messages/2")
+        await fail(node, "KeyError", "new")
+        assert await groups() == [("", 299, 1, 300), ("new", 1, 301, 301)]
+        await ask(node, "DELETE", f"{JOBS}?confirm=true")
+        await ask(node, "PUT", JOBS, {})
+        await fail(node, "KeyError", "other")
+        assert [each[:2] for each in await groups()] == [("other", 1)]

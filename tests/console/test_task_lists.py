@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+import random
 
 import pytest
 
 from tests.api.conftest import locked, node
-from tests.api.fake_client import FakeClient, gateway
+from tests.api.fake_client import START_MS, FakeClient, gateway
 from tests.api.keys import basic, make_granted_key
 from tests.api.validated_requests import ask, receipts, send
 from tests.console.test_browse import JOBS, listed
@@ -21,9 +22,11 @@ from trimaran.api.native.messages import browse as route
 from trimaran.api.native.messages import matching
 from trimaran.cli import message as message_command
 from trimaran.cli.main import run
+from trimaran.cli.terminal.client import Client
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import encode_block
-from trimaran.storage.operations.search import BrowseByState, CountRetries
+from trimaran.storage.operations.retries import FindRetries, RetriesFound
+from trimaran.storage.operations.search import BrowseByState, CountRetries, RetryCount
 from trimaran.storage.operations.send import Send
 from trimaran.storage.queries import browse
 from trimaran.storage.queries.answer import answer
@@ -117,13 +120,13 @@ async def test_task_list_in_json_has_messages_of_every_state(node, shell):
 
 async def test_task_list_keeps_a_message_that_changes_its_state_meanwhile(node, shell, monkeypatch):
     await ask(node, "POST", f"{JOBS}/messages", {"body": call("sync")})
-    list_by_id = message_command._list_by_id
+    fetch = message_command._fetch
 
     def after_a_receive(client, *arguments):
         client.request("POST", f"{JOBS}/receive", {})
-        return list_by_id(client, *arguments)
+        return fetch(client, *arguments)
 
-    monkeypatch.setattr(message_command, "_list_by_id", after_a_receive)
+    monkeypatch.setattr(message_command, "_fetch", after_a_receive)
     assert "message 1, leased" in (await shell(node, "message list jobs --task sync"))[1]
 
 
@@ -346,3 +349,62 @@ async def test_message_that_failed_and_was_then_postponed_is_listed_as_scheduled
     nack = {"receipts": await receipts(node, "jobs", 1), "delay_ms": HOUR_MS, "failed": False}
     await ask(node, "POST", f"{JOBS}/nack", nack)
     assert "scheduled due" in (await Visitor(node).get(PAGE)).text
+
+
+async def nack_with_jitter(node, count):
+    """Send a batch, and give each of its messages its own retry delay. Returns the ids, by due time."""
+    await send(node, "jobs", *(call("sync", n=n) for n in range(count)))
+    held = list(enumerate(await receipts(node, "jobs", count), 1))
+    random.Random(count).shuffle(held)
+    for position, (_, receipt) in enumerate(held):
+        await ask(node, "POST", f"{JOBS}/nack", {"receipts": [receipt], "delay_ms": HOUR_MS + 1000 * position})
+    return [message_id for message_id, _ in held]
+
+
+async def test_retry_scans_cover_a_batch_with_many_delays_in_one_query(node):
+    by_due_time = await nack_with_jitter(node, 100)
+    store = node.client.store
+    assert answer(store, CountRetries("jobs"))[0] == RetryCount(100, None)
+    page, _ = answer(store, BrowseByState("jobs", "delayed", limit=200, is_retrying=True))
+    assert ([each.info.message_id for each in page.messages], page.resume) == (by_due_time, None)
+    found, _ = answer(store, FindRetries("jobs", START_MS + HOUR_MS - 1))
+    assert found == RetriesFound([(each, 1) for each in by_due_time])
+
+
+@pytest.mark.parametrize("level", [12, 13])
+async def test_message_list_with_a_filter_fetches_pages(level, shell, monkeypatch):
+    client = FakeClient()
+    client.store = at_level(Counted(), level)
+    async with gateway(client) as node:
+        await ask(node, "PUT", JOBS, {})
+        by_due_time = await nack_with_jitter(node, 20)
+        await send(node, "jobs", *(call("mail" if n % 3 else "rare", n=n) for n in range(30)))
+        lines = (await shell(node, "message list jobs --json"))[1].splitlines()
+        paths, request = [], Client.request
+        monkeypatch.setattr(Client, "request", lambda *args, **named: paths.append(args[2]) or request(*args, **named))
+        for flags, expected in (("--state retrying", by_due_time), ("--task rare", range(21, 51, 3))):
+            paths.clear()
+            output = (await shell(node, f"message list jobs {flags} --json"))[1]
+            assert output.splitlines() == [lines[each - 1] for each in expected]
+            assert len(paths) == 2
+
+
+@pytest.mark.parametrize("level", [12, 13])
+async def test_message_list_by_ids_skips_missing_ones_and_continues_after_a_limit(level):
+    client = FakeClient()
+    client.store = at_level(Counted(), level)
+    async with gateway(client) as node:
+        await ask(node, "PUT", JOBS, {})
+        await send(node, "jobs", *"abcdefghij")
+        await ask(node, "DELETE", f"{JOBS}/messages/2")
+        for limit in (1, 2, 100):
+            found, after = [], 0
+            path = f"{JOBS}/messages?ids=9,2,99,6,7,6&limit={limit}"
+            while page := (await ask(node, "GET", f"{path}&after={after}"))["messages"]:
+                assert len(page) <= limit
+                found += [each["body"] for each in page]
+                after = page[-1]["message_id"]
+            assert found == ["f", "g", "i"]
+        for bad in ("ids=", "ids=0", "ids=1,x", "ids=1&key=k", f"ids={10**17}", "ids=" + ",".join("1" * 201)):
+            async with node.http.get(f"{JOBS}/messages?{bad}") as response:
+                assert response.status == 400, bad

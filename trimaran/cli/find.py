@@ -14,6 +14,7 @@ from trimaran.cli.terminal.listing import Max, print_json_listing, print_tables,
 from trimaran.cli.terminal.messages import describe_call
 from trimaran.cli.terminal.output import TSV, Exit, UsageError, print_line, print_table, printable
 from trimaran.cli.terminal.runner import Result, runner
+from trimaran.cli.terminal.streams import has_reader
 
 _RESULTS_MAX = 100
 """A search in all queues returns at most this many results of each kind."""
@@ -94,7 +95,7 @@ def _find_content(client: Client, queue: str, text: str, after: int, count: int 
 
 
 def _search_queue(client: Client, queue: str, text: str, after: int) -> Iterator[FoundMessageOut]:
-    while True:
+    while has_reader():
         params = {"text": text, "queue": queue, "after": after}
         found = client.request("GET", f"/v1/search?{urlencode(params)}", returns=SearchOut)
         yield from found["messages"]

@@ -36,8 +36,13 @@ from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import Exit, UsageError, print_json, print_line, printable
 from trimaran.cli.terminal.prompt import Yes
 from trimaran.cli.terminal.runner import Result, runner
+from trimaran.cli.terminal.streams import has_reader
 from trimaran.storage.base.wording import counted
-from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
+from trimaran.storage.limits import BATCH_MESSAGES_MAX, RECEIVE_BYTES_MAX, WAIT_MS_MAX
+from trimaran.storage.work.deliveries import fitting
+
+_BROWSE_MAX = 200
+"""The largest page of the route `browse`, and the most `ids` in one request."""
 
 Queue = Annotated[str, Parameter(help="The queue.")]
 Id = Annotated[int, Parameter(validator=validators.Number(gte=1), help="The message's id.")]
@@ -89,7 +94,10 @@ def list_(
     if task is not None:
         filters["dead_only"] = "false"  # not the default of a 0.6 node
     page_size = BATCH_MESSAGES_MAX if max_ is None else min(max_ + 1, BATCH_MESSAGES_MAX)
-    listed = _list_matching(client, queue, filters) if filters else _list_by_id(client, queue, key, after, page_size)
+    if filters:
+        listed = _list_matching(client, queue, filters, min(page_size, _BROWSE_MAX))
+    else:
+        listed = _list_by_id(client, queue, key, after, page_size)
 
     def advice(last: ListedOut) -> str:
         return "raise --max" if filters else f"raise --max, or continue with --after {last['message_id']}"
@@ -109,28 +117,43 @@ def list_(
 def _list_by_id(client: Client, queue: str, key: str | None, after: int, page_size: int) -> Iterator[ListedOut]:
     params = {"limit": page_size, **({} if key is None else {"key": key})}
     path = f"{path_of('queue', queue, 'messages')}?{urlencode(params)}"
-    while page := client.request("GET", f"{path}&after={after}", returns=PageOut)["messages"]:
+    while has_reader() and (page := client.request("GET", f"{path}&after={after}", returns=PageOut)["messages"]):
         yield from page
         after = page[-1]["message_id"]
 
 
-def _list_matching(client: Client, queue: str, filters: dict[str, str]) -> Iterator[ListedOut]:
+def _list_matching(client: Client, queue: str, filters: dict[str, str], page_size: int) -> Iterator[ListedOut]:
     """Yield the messages that match `filters`.
 
-    The route `browse` returns only summaries, so each message is then fetched in full. A message is skipped if it has
+    The route `browse` returns only summaries, so the messages are then fetched in full. A message is skipped if it has
     left the queue, or the requested state, between the two requests.
     """
-    path = f"{path_of('queue', queue, 'browse')}?order=oldest&{urlencode(filters)}"
+    path = f"{path_of('queue', queue, 'browse')}?order=oldest&limit={page_size}&{urlencode(filters)}"
     cursor: str | None = "0-0"
-    while cursor:
+    while cursor and has_reader():
         page = client.request("GET", f"{path}&cursor={cursor}", returns=BrowseOut)
         cursor = page["cursor"]
-        for summary in page["messages"]:
-            each = next(_list_by_id(client, queue, None, summary["message_id"] - 1, 1), None)
-            if each is None or each["message_id"] != summary["message_id"]:
-                continue
-            if filters.get("state", "all") == "all" or each["state"] == summary["state"]:
-                yield each
+        summaries = page["messages"]
+        while summaries:
+            count, _ = fitting(tuple(each["body_bytes"] for each in summaries), RECEIVE_BYTES_MAX, at_least=1)
+            found = _fetch(client, queue, sorted(each["message_id"] for each in summaries[:count]))
+            for summary in summaries[:count]:
+                each = found.get(summary["message_id"])
+                if each is not None and (filters.get("state", "all") == "all" or each["state"] == summary["state"]):
+                    yield each
+            summaries = summaries[count:]
+
+
+def _fetch(client: Client, queue: str, ids: list[int]) -> dict[int, ListedOut]:
+    """Return the messages with these ascending ids, by id. A 0.6 node ignores `ids`, and returns other messages too."""
+    found = dict[int, ListedOut]()
+    while ids:
+        params = {"ids": ",".join(map(str, ids)), "after": ids[0] - 1, "limit": min(ids[-1] - ids[0] + 1, _BROWSE_MAX)}
+        path = f"{path_of('queue', queue, 'messages')}?{urlencode(params)}"
+        page = client.request("GET", path, returns=PageOut)["messages"]
+        found |= {each["message_id"]: each for each in page if each["message_id"] in ids}
+        ids = [each for each in ids if page and each > page[-1]["message_id"]]
+    return found
 
 
 @message.command

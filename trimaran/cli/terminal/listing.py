@@ -11,7 +11,6 @@ from typing import Annotated, TypeVar
 from cyclopts import Parameter, validators
 
 from trimaran.cli.terminal.output import print_json, print_line, print_stderr
-from trimaran.cli.terminal.streams import has_reader
 
 Max = Annotated[
     int | None,
@@ -28,8 +27,6 @@ def up_to(items: Iterable[_T], count: int | None, advice: Callable[[_T], str]) -
     last = None
     for last in islice(remaining, count):
         yield last
-        if not has_reader():
-            return
     if last is not None and next(remaining, None) is not None:
         print_stderr(f"There are more: {advice(last)}.")
 
