@@ -26,6 +26,7 @@ code and the caches that the operations of an entry share.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -124,7 +125,7 @@ from trimaran.storage.rules.transactions import transact
 from trimaran.storage.rules.upgrades import adopt_migration, raise_level
 from trimaran.storage.rules.workflows import operations as workflows
 from trimaran.storage.work.calendar_time import set_calendar
-from trimaran.storage.work.unit_of_work import UnitOfWork
+from trimaran.storage.work.unit_of_work import SubscriptionChange, UnitOfWork
 
 SCHEDULE_SENDER = "(schedule)"
 """The recorded sender of a schedule's messages. No access key has this id."""
@@ -159,6 +160,7 @@ class EntryResult(NamedTuple):
     is_placement_changed: bool = False
     """Whether the entry has changed the shard's placement or the shard map."""
     is_calendar_changed: bool = False
+    subscription_changes: Sequence[SubscriptionChange] = ()
 
 
 def apply(state: State, index: int, entry: bytes | memoryview) -> EntryResult:
@@ -182,6 +184,7 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> EntryResult:
         work.deleted,
         work.is_placement_changed,
         work.is_calendar_changed,
+        work.subscription_changes,
     )
 
 

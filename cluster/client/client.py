@@ -56,6 +56,7 @@ from trimaran.storage.operations.entry import (
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import (
     DAMAGED,
+    MATCHING_OVERLOAD,
     MATCHING_TOO_LONG,
     MEMBERS_NOT_READY,
     UPGRADE_NOT_FINISHED,
@@ -66,6 +67,7 @@ from trimaran.storage.operations.waiting import wait_ms_of
 
 TIMED_OUT = "the cluster did not answer in time"
 REFUSED_WHEN_RESENT = "the leader changed, and the new one refused the repeated request without knowing its outcome"
+OVERLOADED = "the leader is too busy to match these messages to subscriptions in time"
 UNLOGGED_REFUSALS = frozenset({STORE_FULL, DAMAGED, MATCHING_TOO_LONG, UPGRADE_NOT_FINISHED, MEMBERS_NOT_READY})
 """Refusals that a leader or a gateway decides without the log, and therefore without checking remembered outcomes."""
 
@@ -413,6 +415,9 @@ class ShardClient(ControlClient):
         """Pass on the refusal of an operation's latest copy, unless an earlier copy may have taken effect."""
         if call.is_resent and refusal.code in UNLOGGED_REFUSALS and not is_query(call.operation):
             self._fail(call, REFUSED_WHEN_RESENT)
+        elif refusal == MATCHING_OVERLOAD:
+            call.sent_to = None  # no copy is left that could take effect
+            self._fail(call, OVERLOADED)
         else:
             if refusal.code == STORE_FULL:
                 refusal = replace(refusal, detail=describe_full_stores(self.reports_by_node().values()))

@@ -42,8 +42,7 @@ from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.filters.budget import Resumable
-from trimaran.storage.filters.subscriptions import MatchingTooLongError
-from trimaran.storage.limits import ENTRY_BYTES_MAX, ENTRY_COST_MAX, PUBLISH_STEPS_MAX
+from trimaran.storage.limits import ENTRY_BYTES_MAX, ENTRY_COST_MAX
 from trimaran.storage.lookup import find_queue, spread
 from trimaran.storage.machine import EntryResult
 from trimaran.storage.operations import refusals
@@ -390,6 +389,8 @@ class Leadership:
         """
         if result.is_placement_changed:
             self._ownership = find_ownership(self._store)
+        for change in result.subscription_changes:
+            self._router.note_change(change)
         self._conclude(index, term, result)
         if result.is_placement_changed:
             self._release_moved()
@@ -518,10 +519,7 @@ class Leadership:
             pieces = topics.preview_publish(
                 self._store, query, budget, self._clock.now_ms() if self._clock.is_known else 0
             )
-            try:
-                outcome = yield from self._matching.with_timeout(pieces, request.arrived_s)
-            except MatchingTooLongError:
-                outcome = Refused(refusals.MATCHING_TOO_LONG, PUBLISH_STEPS_MAX)
+            outcome = yield from self._matching.with_timeout(pieces, request.arrived_s)
         else:
             outcome = redrive.answer(self._store, query, budget)
         self._outcomes.reply(request, outcome)

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
 from trimaran.storage.filters.budget import Budget, Resumable
-from trimaran.storage.filters.subscriptions import MatchingTooLongError
 from trimaran.storage.limits import MATCHING_STEPS_MAX
+from trimaran.storage.operations.refusals import MATCHING_OVERLOAD, Refused
 
 MATCHING_MS_MAX = 5
 """Time after which a tick starts no further piece. A piece is short: it matches one message against one filter."""
@@ -23,7 +23,9 @@ TURNS = 4
 """A turn may use 1/TURNS of a tick's steps, so that this many busy lines share a tick."""
 
 TIMEOUT_S = 5.0
-"""Time limit for one request. Its gateway waits longer, so that the client gets the reason for the failure."""
+"""Time limit for one request, including its wait in the line. Its gateway waits longer, so that the client gets the
+reason for the failure.
+"""
 
 T = TypeVar("T")
 RequestId = tuple[int, int]
@@ -77,8 +79,8 @@ class Matching:
                     if not lines[line]:
                         del lines[line]
 
-    def with_timeout(self, pieces: Resumable[T], arrived_s: float) -> Resumable[T]:
-        """Run `pieces`, but raise `MatchingTooLongError` once `TIMEOUT_S` has passed since `arrived_s`."""
+    def with_timeout(self, pieces: Resumable[T], arrived_s: float) -> Resumable[T | Refused]:
+        """Run `pieces`, but return `MATCHING_OVERLOAD` once `TIMEOUT_S` has passed since `arrived_s`."""
         while True:
             try:
                 next(pieces)
@@ -86,7 +88,7 @@ class Matching:
                 result: T = done.value
                 return result
             if self._monotonic() > arrived_s + TIMEOUT_S:
-                raise MatchingTooLongError
+                return MATCHING_OVERLOAD
             yield
 
     def run(self) -> None:

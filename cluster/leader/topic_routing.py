@@ -19,6 +19,7 @@ from trimaran.storage.filters.subscriptions import MatchingTooLongError, Subscri
 from trimaran.storage.operations.entry import block_of, encode_item
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.refusals import MALFORMED, Refused
+from trimaran.storage.work.unit_of_work import SubscriptionChange
 
 TABLES_BYTES_MAX = 64 * 1024 * 1024
 """Size limit of the cache of compiled subscriptions, across all topics. A single topic may exceed it."""
@@ -43,14 +44,19 @@ class Router:
         self._matching.add(f"publish {publish.topic}", self._route(request, publish), (request.session, request.seq))
         return True
 
+    def note_change(self, change: SubscriptionChange) -> None:
+        """Record an applied change, so that the topic's next publish need not read its other subscriptions."""
+        if (table := self._tables.get(change.topic_number)) is not None:
+            table.note_change(change)
+
     def _route(self, request: GatewayRequest, publish: Publish) -> Resumable[None]:
         sent = block_of(request.raw)
-        try:
-            found = yield from self._matching.with_timeout(self._match(publish, sent), request.arrived_s)
-            routed, block = _drop_unused_form(found, sent)
-        except MatchingTooLongError as error:
-            self.routed.append((request, error.refusal))
+        found = yield from self._matching.with_timeout(self.with_targets(publish, sent), request.arrived_s)
+        if isinstance(found, Refused):
+            self.routed.append((request, found))
             return
+        try:
+            routed, block = _drop_unused_form(found, sent)
         except BadChecksumError:
             self.routed.append((request, Refused(MALFORMED)))
             return

@@ -24,13 +24,14 @@ from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.fields import Fields
 from trimaran.storage.filters.filter import Filter, FilterScope
 from trimaran.storage.filters.patterns import PatternError, PatternIndex
-from trimaran.storage.limits import PUBLISH_STEPS_MAX, VERDICT_CHARACTERS_MAX
+from trimaran.storage.limits import PUBLISH_STEPS_MAX, SUBSCRIPTIONS_MAX, VERDICT_CHARACTERS_MAX
 from trimaran.storage.operations.publish import Publish, Target
 from trimaran.storage.operations.refusals import MATCHING_TOO_LONG, Refused
 from trimaran.storage.operations.topics import Verdict
 from trimaran.storage.records import Subscription, Topic
 from trimaran.storage.rules.publish import target_of
 from trimaran.storage.subscription_queues import is_pending
+from trimaran.storage.work.unit_of_work import SubscriptionChange
 
 _BUDGET_CHECK_STEPS = 500
 """Steps between two checks of the budget: a few tenths of a millisecond."""
@@ -49,7 +50,7 @@ _PATTERN_STEPS = 20
 
 
 class MatchingTooLongError(Exception):
-    """Matching was aborted: the whole publish took too long, or `subscription` cannot evaluate one message."""
+    """Matching was aborted: the publish needs too many steps, or `subscription` cannot evaluate one message."""
 
     def __init__(self, subscription: str = "", position: int = 0) -> None:
         super().__init__()
@@ -95,6 +96,9 @@ class SubscriptionTable:
         self.version = -1
         self.bytes = 0
         """Estimated memory use."""
+        self._changed: set[bytes] = set()
+        """The keys of the subscriptions that must be read again to bring the table to `_noted_version`."""
+        self._noted_version = -1
         self._slots: list[_Slot] = []
         self._slot_by_key: dict[bytes, int] = {}
         self._current = 0
@@ -117,8 +121,24 @@ class SubscriptionTable:
         """Whether the table should be replaced with a new one, to free the outdated slots."""
         return len(self._slots) > 2 * len(self._slot_by_key) + _SPARE_SLOTS
 
+    def note_change(self, change: SubscriptionChange) -> None:
+        """Record a change for the next update. If one is missed, that update compares all subscriptions."""
+        if change.old_version == self._noted_version and len(self._changed) < SUBSCRIPTIONS_MAX:
+            self._changed.add(keys.subscription_key(change.topic_number, change.name))
+            self._noted_version = change.new_version
+
     def update(self, state: State, topic: Topic, budget: Budget) -> Resumable[None]:
         """Compile the subscriptions that have changed. An update that is abandoned keeps its progress."""
+        if self._noted_version != topic.version:
+            yield from self._compare_all(state, topic, budget)
+        while self._changed:
+            key = self._changed.pop()
+            budget.spend(self._set(key, state.get(key)))
+            if budget.is_spent:
+                yield
+        self.version = topic.version
+
+    def _compare_all(self, state: State, topic: Topic, budget: Budget) -> Resumable[None]:
         prefix = keys.subscription_prefix(topic.number)
         unseen = set(self._slot_by_key)
         start: bytes | None = b""
@@ -136,11 +156,8 @@ class SubscriptionTable:
             budget.spend(steps)
             if budget.is_spent:
                 yield
-        for key in unseen:
-            budget.spend(self._set(key, state.get(key)))
-            if budget.is_spent:
-                yield
-        self.version = topic.version
+        self._changed |= unseen
+        self._noted_version = topic.version
 
     def _set(self, key: bytes, record: bytes | None) -> int:
         """Make `record` the current version of a subscription, or remove it if None. Returns the cost in steps."""

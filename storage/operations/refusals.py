@@ -112,7 +112,9 @@ LABELS_LIMIT = "labels_limit"
 COPIES_LIMIT = "copies_limit"
 """The publish would write too many copies for one operation."""
 MATCHING_TOO_LONG = "matching_too_long"
-"""Refusal by the leader: routing the publish takes too long."""
+"""Refusal by the leader: routing the publish needs more than `limit` steps, or a message is too complex for the
+subscription `detail`. With neither, the leader is overloaded (`MATCHING_OVERLOAD`).
+"""
 TARGETS_CHANGED = "targets_changed"
 """A target subscription changed after the leader matched it. The leader routes again, so clients never see this."""
 ROUTES_NOT_FOUND = "routes_not_found"
@@ -181,3 +183,6 @@ MEMBERS_NOT_READY = "members_not_ready"
 """Refusal by the leader or a gateway: the members in `detail` are disconnected, or do not support level `limit`."""
 
 CODES = frozenset(value for name, value in globals().items() if name.isupper())
+
+MATCHING_OVERLOAD = Refused(MATCHING_TOO_LONG)
+"""The leader ran out of time to match a request. A gateway reports this as a `ClusterError`, which clients retry."""

@@ -47,7 +47,7 @@ from trimaran.storage.rules.queues import delete_queue
 from trimaran.storage.subscription_queues import is_subscription_queue, subscription_queue
 from trimaran.storage.work import authorities, owners, topic_counts, usage, used_ids
 from trimaran.storage.work.numbers import first_message_id, topic_number
-from trimaran.storage.work.unit_of_work import UnitOfWork
+from trimaran.storage.work.unit_of_work import SubscriptionChange, UnitOfWork
 
 
 def apply(work: UnitOfWork, operation: TopicOperation) -> Outcome:
@@ -162,7 +162,7 @@ def put_subscription(work: UnitOfWork, operation: PutSubscription) -> Outcome:
         if is_needed != needs_queue(work, topic, new.name):
             _store_subscription(work, topic, new, is_needed)
         return TopicPut(created=False, changed=False)
-    topic.version = work.next_count()
+    _advance_version(work, topic, new.name)
     if old is None:
         topic.subscriptions += 1
     new = msgspec.structs.replace(new, version=topic.version)
@@ -172,6 +172,12 @@ def put_subscription(work: UnitOfWork, operation: PutSubscription) -> Outcome:
     resource = f"subscription:{topic.name}:{new.name}"
     owners.changed(work.state, resource, before, owners.of_subscription(new), by_program=operation.by_program)
     return TopicPut(created=old is None, changed=True)
+
+
+def _advance_version(work: UnitOfWork, topic: Topic, subscription: str) -> None:
+    version = work.next_count()
+    work.subscription_changes.append(SubscriptionChange(topic.number, subscription, topic.version, version))
+    topic.version = version
 
 
 def _store_subscription(work: UnitOfWork, topic: Topic, subscription: Subscription, is_queue_needed: bool) -> None:
@@ -200,7 +206,7 @@ def delete_subscription(work: UnitOfWork, operation: DeleteSubscription) -> Outc
     work.state.delete(keys.subscription_key(topic.number, operation.name))
     owners.forget(work.state, f"subscription:{topic.name}:{operation.name}")
     authorities.forget(work.state, of_subscription(subscription).resource)
-    topic.version = work.next_count()
+    _advance_version(work, topic, operation.name)
     topic.subscriptions -= 1
     work.put_topic(topic)
     return Done()

@@ -47,6 +47,15 @@ class Savepoint(NamedTuple):
     more_ready: set[str]
 
 
+class SubscriptionChange(NamedTuple):
+    """A subscription was created, changed or deleted, which took its topic from one version to the next."""
+
+    topic_number: int
+    name: str
+    old_version: int
+    new_version: int
+
+
 class UnitOfWork:
     """The caches, budgets and effects of one log entry. It is discarded after the entry is applied."""
 
@@ -87,6 +96,7 @@ class UnitOfWork:
         """While a transaction runs, the messages that it has removed, by the queue and the id of their origin."""
         self.deleted: list[str] = []
         """Queues that were deleted."""
+        self.subscription_changes: list[SubscriptionChange] = []
         self.timer_ms = inf
         """The earliest due time of the timers that the entry has set."""
         self.turns: dict[bytes, bytes] = {}

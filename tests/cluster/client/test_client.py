@@ -15,13 +15,15 @@ from trimaran.cluster.client.client import FORGET_AFTER, ShardClient
 from trimaran.cluster.client.errors import NO_MAJORITY, ClusterError
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import OUTCOMES, REPORT, MemberReport, Report
+from trimaran.storage.block import encode_block
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import ITEM_HEADER, Forget, Item, Keyed, Operation, encode_outcome
 from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import GetQueue, PurgeQueue
 from trimaran.storage.operations.receive import Delivery, Receive, Received
-from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
+from trimaran.storage.operations.refusals import MATCHING_OVERLOAD, MATCHING_TOO_LONG, UPGRADE_NOT_FINISHED, Refused
 from trimaran.storage.operations.settle import Claim, Nack
 from trimaran.storage.operations.transactions import Transaction
 
@@ -170,6 +172,24 @@ async def test_refusal_from_a_former_leader_is_ignored(shard: FakeShard, client:
 
     shard.on_operation = refuse_on_another_connection
     assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
+
+
+async def test_matching_overload_is_retryable_and_a_complex_publish_is_refused(
+    shard: FakeShard, client: ShardClient
+) -> None:
+    permanent = [Refused(MATCHING_TOO_LONG, detail="s"), Refused(MATCHING_TOO_LONG, 1000)]
+    refusals = iter([MATCHING_OVERLOAD, *permanent])
+
+    def refuse(connection: Connection, item: Item) -> None:
+        refusal = encode_outcome(next(refusals))
+        connection.send(OUTCOMES, ITEM_HEADER.pack(item.session, item.seq, len(refusal), 0) + refusal)
+
+    shard.on_operation = refuse
+    publish, block = Publish("t", 1), encode_block([(b"x", b"")])
+    with pytest.raises(ClusterError) as raised:
+        await client.submit(publish, block, timeout_ms=5000)
+    assert raised.value.outcome == "not_done"
+    assert [(await client.submit(publish, block, timeout_ms=5000)).outcome for _ in permanent] == permanent
 
 
 async def test_timeout_before_sending_is_not_done(tmp_path: Path) -> None:

@@ -180,15 +180,30 @@ def test_publish_over_the_step_limit_is_refused(monkeypatch: pytest.MonkeyPatch)
     cluster.run(1.0)
     outcome = cluster.answer(seq)
     assert isinstance(outcome, Refused)
-    assert outcome.code == refusals.MATCHING_TOO_LONG
+    assert (outcome.code, outcome.limit) == (refusals.MATCHING_TOO_LONG, 100_000)
 
 
-def test_matching_timeout_is_reported_to_the_client(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_matching_timeout_is_reported_as_overload(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(matching, "TIMEOUT_S", 0.1)
     cluster = started(20, HEAVY)
     requested = [heavy_publish(cluster), heavy_dry_run(cluster)]
     cluster.run(1.0)
-    assert {getattr(cluster.answer(seq), "code", None) for seq in requested} == {refusals.MATCHING_TOO_LONG}
+    assert [cluster.answer(seq) for seq in requested] == [refusals.MATCHING_OVERLOAD] * 2
+    assert ready(cluster) == 0
+
+
+def test_publish_after_a_change_reads_only_the_changed_subscription(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, block = started(20, '{"k": [1]}'), encode_block([(b'{"k": 2}', b"")])
+    spent, steps = list[int](), list[int]()
+    monkeypatch.setattr(Budget, "spend", lambda _, steps: spent.append(steps))
+    for number in range(6):
+        cluster.do(PutSubscription("t", f"more{number}", "q", "#", '{"k": [3]}', "body"))
+        cluster.do(PutSubscription("t", "s0", "q", "#", f'{{"k": [{number % 3}]}}', "body"))
+        spent.clear()
+        cluster.do(Publish("t", 1), block)
+        steps.append(sum(spent))
+    assert steps[1] == steps[3] == steps[4]
+    assert ready(cluster) == 2
 
 
 @pytest.mark.slow
