@@ -15,6 +15,7 @@ import asyncio
 import sys
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
@@ -26,7 +27,6 @@ import msgspec
 import uvloop
 
 from benchmarks.scale.measurements import cpu_s
-from benchmarks.versus.processes import leader_of, pids_by_role
 from benchmarks.versus.system import Via, random_id
 from benchmarks.versus.trimaran import COMMAND, Trimaran
 from trimaran.cli.terminal.output import print_table
@@ -43,6 +43,23 @@ async def post(on: Any, what: bytes, params: object, headers: bytes = b"") -> An
     """Make a request to the native API, in JSON."""
     head = HEAD % (what, on.host, on.authorization, headers)
     return msgspec.json.decode(await on.call(head, msgspec.json.encode(params)))
+
+
+async def leader_of(system: Trimaran) -> str:
+    with closing(await system.connect_as_admin()) as connection:
+        return str((await connection.request("GET", "/v1/cluster"))["shards"][0]["leader"])
+
+
+def pids_by_role(system: Trimaran, leader: str) -> dict[str, list[int]]:
+    pids = defaultdict(list)
+    for number, node in enumerate(system.sessions, 1):
+        for child in Path(f"/proc/{node}/task/{node}/children").read_text().split():
+            command = Path(f"/proc/{child}/cmdline").read_text().split("\0")
+            if "trimaran.cluster.replica_process.main" in command:
+                pids["Leader" if leader == f"n{number}" else "Both followers"].append(int(child))
+            elif "trimaran.node.gateway" in command:
+                pids["All gateways"].append(int(child))
+    return dict(pids)
 
 
 def send(on: Any, headers: bytes = b"", **options: object) -> Awaitable[object]:

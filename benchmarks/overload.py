@@ -41,11 +41,10 @@ from typing import Any, NamedTuple
 import uvloop
 
 from benchmarks import slow_syncs
-from benchmarks.deployed import cluster, post, send
+from benchmarks.deployed import cluster, leader_of, post, send
 from benchmarks.scale.cgroups import UnavailableError, limited
 from benchmarks.scale.measurements import cpu_s
 from benchmarks.versus.http import Http
-from benchmarks.versus.processes import leader_of
 from benchmarks.versus.system import random_id
 from benchmarks.versus.trimaran import COMMAND, Trimaran
 from trimaran.cli.terminal.output import print_table

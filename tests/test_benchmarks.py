@@ -36,10 +36,10 @@ def test_bench_installs_the_programs_and_passes_the_options_on(monkeypatch):
     commands = []
     monkeypatch.setattr(subprocess, "run", lambda command, check: commands.append(command))
     monkeypatch.setattr(os, "execv", lambda program, command: commands.append(command))
-    main("outbox", "--rows", "a b")
+    main("uses", "--page", "a b")
     assert commands == [
-        [sys.executable, "-m", "tests.installer", "postgres"],
-        [sys.executable, "-m", "benchmarks.outbox", "--rows", "a b"],
+        [sys.executable, "-m", "tests.installer", "typescript"],
+        [sys.executable, "-m", "benchmarks.uses", "--page", "a b"],
     ]
 
 
