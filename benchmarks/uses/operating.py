@@ -223,7 +223,7 @@ async def send_form(bench: Bench, count: int, *, is_submitted: bool) -> Rounds:
                 assert "/messages/" in response.url.path, await response.text()
                 await response.read()
         else:
-            sent = await bench.request("POST", f"/v1/queues/{queue}/messages", {"body": "rope"})
+            [sent] = (await bench.request("POST", f"/v1/queues/{queue}/messages", {"body": "rope"}))["messages"]
             await bench.page(f"{path}/messages/{sent['message_id']}")
 
     while True:
