@@ -26,9 +26,9 @@ code and the caches that the operations of an entry share.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -58,7 +58,7 @@ from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption
 from trimaran.storage.operations.levels import AdoptMigration, RaiseLevel
 from trimaran.storage.operations.messages import MessageOperation
 from trimaran.storage.operations.owners import SetOwner
-from trimaran.storage.operations.publish import Publish
+from trimaran.storage.operations.publish import Publish, Published
 from trimaran.storage.operations.push.commands import PushOperation, ReportPushHealth
 from trimaran.storage.operations.queues import QueueOperation
 from trimaran.storage.operations.quotas import QuotaOperation
@@ -129,6 +129,7 @@ from trimaran.storage.work.unit_of_work import SubscriptionChange, UnitOfWork
 
 SCHEDULE_SENDER = "(schedule)"
 """The recorded sender of a schedule's messages. No access key has this id."""
+_Combined = TypeVar("_Combined", Send, Publish)
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -254,7 +255,7 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
 def _run(work: UnitOfWork, operation: Change, bodies: EntryBlock) -> Outcome:
     match operation:
         case Send():
-            return _send_with_keys(work, operation, bodies) if operation.keys else send(work, operation, bodies)
+            return _with_keys(work, send, operation, bodies) if operation.keys else send(work, operation, bodies)
         case Receive():
             return receive(work, operation)
         case Ack() | Nack() | Extend():
@@ -266,7 +267,7 @@ def _run(work: UnitOfWork, operation: Change, bodies: EntryBlock) -> Outcome:
         case Transaction():
             return _link(work, operation, transact(work, operation, bodies, _dispatch))
         case Publish():
-            return publish(work, operation, bodies)
+            return _with_keys(work, publish, operation, bodies) if operation.keys else publish(work, operation, bodies)
         case CompleteStep() | UploadWorkflow() | CancelWorkflow():
             return workflows.apply(work, operation, bodies)
         case FireSchedule():
@@ -355,8 +356,13 @@ def _apply_keyed(work: UnitOfWork, operation: Keyed, bodies: EntryBlock) -> Outc
     return outcome
 
 
-def _send_with_keys(work: UnitOfWork, operation: Send, bodies: EntryBlock) -> Sent | Refused:
-    outcome = idempotency.check_unused(work, operation.keys) or send(work, operation, bodies)
-    if type(outcome) is Sent:
+def _with_keys(
+    work: UnitOfWork,
+    rule: Callable[[UnitOfWork, _Combined, EntryBlock], Sent | Published | Refused],
+    operation: _Combined,
+    bodies: EntryBlock,
+) -> Outcome:
+    outcome = idempotency.check_unused(work, operation.keys) or rule(work, operation, bodies)
+    if not isinstance(outcome, Refused):
         idempotency.remember_parts(work, operation.keys, outcome)
     return outcome

@@ -1,4 +1,4 @@
-"""Combines the sends, or the acks, that one caller makes to one queue in one event-loop iteration, in any protocol.
+"""Combines one caller's sends, publishes or acks to one queue or topic in one event-loop iteration, in any protocol.
 
 A batch has one task and submits one operation, so each of its requests costs little more than its own decoding and
 its response. Nothing waits for a batch to fill. A refused batch has had no effect, and one request may be the cause, so
@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from itertools import repeat
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from itertools import accumulate, repeat
 from typing import Any, Literal, Protocol, TypeVar
 
 import msgspec
@@ -21,14 +21,17 @@ from aiohttp import web
 
 from trimaran.api.access.authentication import ACCESS_PROBLEMS
 from trimaran.api.access.rights import Grant
+from trimaran.api.gateway.context import CLIENT
 from trimaran.api.gateway.receipts import read_receipts, stale_pairs
 from trimaran.api.gateway.submit import submit_with
 from trimaran.api.gateway.submitter import IdempotencyKey, Submitter
 from trimaran.api.http.memory_budget import Reservation
 from trimaran.api.http.problem import Problem
 from trimaran.cluster.client.merging import REQUEST_BYTES_MAX, REQUEST_MESSAGES_MAX
+from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import ROW_BYTES, encode_block
+from trimaran.storage.operations.publish import Publish, Published, combine
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack
 from trimaran.storage.options import Run, append_runs
@@ -47,6 +50,16 @@ class SendPart(msgspec.Struct, gc=False):
     dedup_window_ms: int = 0
 
 
+class PublishPart(msgspec.Struct, gc=False):
+    """One request's publish, with its messages as pairs of body and properties. Its result is `Published`."""
+
+    operation: Publish
+    items: list[tuple[bytes, bytes]]
+    key: IdempotencyKey | None
+    envelopes: Sequence[tuple[bytes, bytes]] = ()
+    """The second form of each message, if the publish is enveloped."""
+
+
 class AckPart(msgspec.Struct, gc=False):
     """One request's receipts. Its result maps the receipts of the batch that acked nothing to `Missed`."""
 
@@ -54,7 +67,7 @@ class AckPart(msgspec.Struct, gc=False):
     items: list[str]
 
 
-Part = SendPart | AckPart
+Part = SendPart | PublishPart | AckPart
 Missed = Literal["stale", "invalid"]
 
 
@@ -78,9 +91,11 @@ class Member(Protocol):
 
 
 class _Batch:
-    __slots__ = ("count", "members", "parts", "size", "task")
+    __slots__ = ("count", "count_max", "members", "name", "parts", "size", "task")
 
-    def __init__(self) -> None:
+    def __init__(self, name: str, count_max: int) -> None:
+        self.name = name
+        self.count_max = count_max
         self.members: list[Member] = []
         self.parts: list[Any] = []
         self.count = 0
@@ -88,7 +103,7 @@ class _Batch:
         self.task: asyncio.Task[Any] | None = None
 
     def is_full_for(self, part: Part, size: int) -> bool:
-        if self.count + len(part.items) > REQUEST_MESSAGES_MAX or self.size + size > REQUEST_BYTES_MAX:
+        if self.count + len(part.items) > self.count_max or self.size + size > REQUEST_BYTES_MAX:
             return True
         # Of two requests that ack the same message, only one may succeed.
         return not size and any(each in other.items for other in self.parts for each in part.items)
@@ -146,7 +161,11 @@ class Batcher:
             part = member.prepare()
         except Exception:  # the request fails again when it runs alone, and its error is reported then
             part = None
-        if part is None or len(part.items) > REQUEST_MESSAGES_MAX:
+        count_max = REQUEST_MESSAGES_MAX
+        if isinstance(part, PublishPart):
+            fan_outs = self._app[CLIENT].client_for(part.operation.topic).fan_outs
+            count_max = min(count_max, fan_outs.messages_max(part.operation))
+        if part is None or len(part.items) > count_max:
             del self._waiting[member]
             member.run_alone()
             return None
@@ -154,15 +173,24 @@ class Batcher:
         # The temporary keys of one holder have the same rights, so its processes share batches.
         caller = member.grant.principal, member.grant.access_index
         if isinstance(part, SendPart):
+            name = part.queue
             kind: object = caller, part.queue, part.key is None, not part.counted, part.dedup_window_ms
             for body, properties in part.items:
                 size += ROW_BYTES + len(body) + len(properties)
+        elif isinstance(part, PublishPart):
+            name = part.operation.topic
+            kind = caller, part.operation.shared_values, part.key is None
+            for body, properties in (*part.items, *part.envelopes):
+                size += ROW_BYTES + len(body) + len(properties)
+            if (batch := latest.get(kind)) is not None:
+                batch.count_max = min(batch.count_max, count_max)
         else:
-            kind = caller, part.queue
+            name = part.queue
+            kind = caller, name
         batch = latest.get(kind)
         new = None
         if batch is None or batch.is_full_for(part, size):
-            new = batch = latest[kind] = _Batch()
+            new = batch = latest[kind] = _Batch(name, count_max)
         batch.members.append(member)
         batch.parts.append(part)
         batch.count += len(part.items)
@@ -172,12 +200,18 @@ class Batcher:
 
     async def _serve(self, batch: _Batch) -> None:
         first = batch.members[0]
-        execute = _send if isinstance(batch.parts[0], SendPart) else _ack
+        execute = (
+            _send
+            if isinstance(batch.parts[0], SendPart)
+            else _publish
+            if isinstance(batch.parts[0], PublishPart)
+            else _ack
+        )
         submitter = Submitter(self._app, first.grant, ACCESS_PROBLEMS)
         batch.task = asyncio.current_task()
         try:
             # A quota must count each request.
-            if self._is_awaited(batch) and not first.grant.is_rate_limited(batch.parts[0].queue):
+            if self._is_awaited(batch) and not first.grant.is_rate_limited(batch.name):
                 results = await self.traced(first, execute(submitter, first.reservation, batch.parts))
                 for member, part, result in zip(batch.members, batch.parts, results, strict=False):
                     if self._waiting.pop(member, None) is not None:
@@ -222,12 +256,35 @@ async def _send(submitter: Submitter, reservation: Reservation, parts: list[Send
         messages += part.items
     first = parts[0]
     operation = Send(first.queue, len(messages), runs, counted, first.dedup_window_ms)
-    if first.key is not None:
+    return await _submit_combined(submitter, reservation, parts, places, operation, messages)
+
+
+async def _publish(submitter: Submitter, reservation: Reservation, parts: list[PublishPart]) -> Iterable[Published]:
+    """Like `_send`, for publishes."""
+    counts = [len(part.items) for part in parts]
+    places = list(zip(accumulate(counts, initial=0), counts, strict=False))
+    messages = [each for part in parts for each in part.items] + [each for part in parts for each in part.envelopes]
+    operation = combine([part.operation for part in parts])
+    return await _submit_combined(submitter, reservation, parts, places, operation, messages)
+
+
+async def _submit_combined(
+    submitter: Submitter,
+    reservation: Reservation,
+    parts: Sequence[SendPart | PublishPart],
+    places: list[tuple[int, int]],
+    operation: Send | Publish,
+    messages: list[tuple[bytes, bytes]],
+) -> Iterable[Any]:
+    """Submit an operation with the idempotency keys of its parts, and split its outcome by their `places`."""
+    if parts[0].key is not None:
         keyed = submitter.with_keys(operation, places, [part.key for part in parts if part.key is not None])
         if keyed is None:
             return ()
         operation = keyed
-    return (await submit_with(submitter, reservation, None, operation, encode_block(messages))).outcome.parts(places)
+    reply: Reply[Any] = await submit_with(submitter, reservation, None, operation, encode_block(messages))
+    outcomes: Iterable[Any] = reply.outcome.parts(places)
+    return outcomes
 
 
 async def _ack(submitter: Submitter, reservation: Reservation, parts: list[AckPart]) -> Iterable[dict[str, Missed]]:

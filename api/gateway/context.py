@@ -26,6 +26,8 @@ class GatewayContext:
         self.signing_keys = SigningKeys(router, seal_file, timeout_ms)
         self.known_message_ids: MessageIds | None = None
         """The result of `message_ids`, or None before its first call."""
+        self.topic_labels: dict[str, dict[str, str]] = {}
+        """The labels that SNS publishes last read, by topic. They may be outdated (`api.aws.sns.publish`)."""
 
     async def message_ids(self) -> MessageIds:
         """Return the id format, which never changes once the cluster serves requests. Raises `ClusterError`."""

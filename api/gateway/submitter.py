@@ -37,6 +37,7 @@ from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.authorities import Adopt
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import ClientOperation, Keyed, Operation, OutcomeT
+from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.responses import StoreResponse
@@ -52,6 +53,7 @@ from trimaran.storage.rights import Need, Right
 _KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
 _WITH_ACTOR = frozenset(each for each in get_args(ClientOperation) if "actor" in each.__struct_fields__)
 _O = TypeVar("_O", bound=Operation)
+_C = TypeVar("_C", bound=Send | Publish)
 
 
 class IdempotencyKey(Protocol):
@@ -137,8 +139,8 @@ class Submitter:
         if adopt.actor is not None and all(map(self._grant.allows, needs)):
             await self._execute(reservation, adopt, b"", None, None)
 
-    def with_keys(self, send: Send, places: list[tuple[int, int]], keys: list[IdempotencyKey]) -> Send | None:
-        """Add the idempotency keys of the requests in a combined send, given the position and count of their messages.
+    def with_keys(self, send: _C, places: list[tuple[int, int]], keys: list[IdempotencyKey]) -> _C | None:
+        """Add the idempotency keys of a send's or publish's requests, given the position and count of their messages.
 
         Returns None while records of store format 2 may exist. Only a request that runs alone looks those up.
         """

@@ -18,6 +18,7 @@ from multidict import CIMultiDict, CIMultiDictProxy, istr
 from trimaran.api.access import sigv4
 from trimaran.api.access.authentication import GRANT, SERVICE
 from trimaran.api.access.checks import http_request, is_local
+from trimaran.api.aws.protocols import new_request_id
 from trimaran.api.gateway.batcher import Part
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.encoder import ChunkedJson
@@ -92,6 +93,14 @@ class CachedRoute(ABC):
             return self._verifier is None or self._verifier.accepts(values, body, datetime.now(UTC))
         except sigv4.SignatureError:
             return False
+
+    def accepts(self, body: bytes) -> bool:
+        """Whether a request with this body is for this route. In most protocols, the head alone decides that."""
+        return True
+
+    def request_id(self, content: Content) -> str:
+        """Return the value of `id_header` for a successful response."""
+        return new_request_id()
 
     def headers(self, values: list[str]) -> Headers:
         """Return a request's headers.

@@ -16,9 +16,9 @@ from aiohttp.streams import EMPTY_PAYLOAD
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.checks import is_own_user
-from trimaran.api.aws.protocols import new_request_id
+from trimaran.api.aws.endpoint import ACTION
 from trimaran.api.gateway.batcher import Batcher, Part
-from trimaran.api.hot_path import native, sqs
+from trimaran.api.hot_path import native, sns, sqs
 from trimaran.api.hot_path.cached_route import CachedRoute, Content, Layout
 from trimaran.api.hot_path.header_templates import KnownHead, RouteCache, is_exactly
 from trimaran.api.http.connection import Connection
@@ -39,7 +39,9 @@ _log = structlog.get_logger()
 def cached_route_for(request: web.Request, prefixes: list[str]) -> CachedRoute | None:
     """Return a cached route for a request that aiohttp has served, or None if the hot path does not support it."""
     target = request.headers.get("X-Amz-Target")
-    kind = native.KINDS.get(request.match_info.handler) if target is None else sqs.SqsRoute
+    kind: type[CachedRoute] | None = native.KINDS.get(request.match_info.handler) if target is None else sqs.SqsRoute
+    if request.get(ACTION) in sns.ACTIONS:
+        kind = sns.SnsRoute
     names = {name.lower() for name in request.headers}
     if kind is None or (target and target not in sqs.TARGETS) or GRANT not in request or "?" in request.raw_path:
         return None
@@ -109,7 +111,7 @@ class HotConnection(Connection):
                     body = whole[head_bytes:]
                     # As with aiohttp, a body that arrives with its head counts as unread data until its response.
                     is_reserved = length <= UNCOUNTED_BYTES or held or self._reserve_unread(length)
-                    if is_reserved and route.is_authentic(values, body):
+                    if is_reserved and route.is_authentic(values, body) and route.accepts(body):
                         if held:
                             self._take_pending()
                         self._enter_hot_path(route, values, body)
@@ -253,7 +255,7 @@ class HotConnection(Connection):
         if is_last or type(content) is not bytes or len(content) > (WRITE_BYTES if self._encrypted else INLINE_BYTES):
             response = web.Response(status=route.status, body=content, headers=route.response_headers)
             if route.id_header:
-                response.headers[route.id_header] = new_request_id()
+                response.headers[route.id_header] = route.request_id(content)
             self._hot_task = self._loop.create_task(self._respond_through_aiohttp(response))
             return
         if self.transport is not None and not self.transport.is_closing():
@@ -349,7 +351,7 @@ class HotConnection(Connection):
 
 def raw_response(route: CachedRoute, content: bytes) -> bytes:
     """Return a complete keep-alive response with its body."""
-    request_id = f"{route.id_header}: {new_request_id()}\r\n".encode() if route.id_header else b""
+    request_id = f"{route.id_header}: {route.request_id(content)}\r\n".encode() if route.id_header else b""
     head = _head(route, rfc822_formatted_time())
     return b"%b%bContent-Length: %d\r\n\r\n%b" % (head, request_id, len(content), content)
 

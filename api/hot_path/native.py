@@ -1,4 +1,4 @@
-"""Cached routes for the native API's sends, receives and acks."""
+"""Cached routes for the native API's sends, publishes, receives and acks."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Any
 
 from aiohttp import web
 
-from trimaran.api.gateway.batcher import AckPart, Missed, SendPart
-from trimaran.api.gateway.submit import submit_with, submitter_of
+from trimaran.api.gateway.batcher import AckPart, Missed, PublishPart, SendPart
+from trimaran.api.gateway.submit import Submit, submit_with, submitter_of
 from trimaran.api.gateway.tracing import TRACEPARENT, X_RAY_HEADER, trace_of
 from trimaran.api.hot_path.cached_route import CachedRoute, Content, Headers
 from trimaran.api.http.drain import DRAIN
@@ -27,11 +27,14 @@ from trimaran.api.http.request import (
     queue_name,
     response_type,
 )
-from trimaran.api.native.messages import receive, send, settle
+from trimaran.api.native.messages import publish, receive, send, settle
+from trimaran.storage.operations.publish import Published
 from trimaran.storage.operations.send import Sent
 
 
 class _Native(CachedRoute):
+    resource = "queue"
+
     def __init__(self, request: web.Request, prefixes: list[str]) -> None:
         super().__init__(request, prefixes)
         self._form = media_type(request)
@@ -41,12 +44,20 @@ class _Native(CachedRoute):
         self.response_headers = RESPONSE_HEADERS[self._type]
         self.metric_label = route_of(request)
         self.reads_headers = any(name in request.headers for name in ("Idempotency-Key", TRACEPARENT, X_RAY_HEADER))
-        self._queue = queue_name(request)
+        self._name = queue_name(request, self.resource)
         self._submitter = submitter_of(request)
         self._scope = KeyScope(request)
 
     def _key(self, headers: Headers, body: bytes) -> RequestKey | None:
         return None if (key := idempotency_key(headers)) is None else self._scope.request_key(key, body)
+
+    def _submit_later(self, headers: Headers, body: bytes, reservation: Reservation) -> Submit:
+        """Return a `Submit` that checks the idempotency key when it is called: after the messages, as routes do."""
+
+        def submit(*arguments: Any, **options: Any) -> Any:
+            return submit_with(self._submitter, reservation, self._key(headers, body), *arguments, **options)
+
+        return submit
 
     def refusal(self, error: Exception) -> web.Response:
         return to_problem(error, "POST").response()
@@ -60,8 +71,8 @@ class _Send(_Native):
         messages, _ = send.batch_of(send.parse_send(body, self._form))
         if self.reads_headers:
             headers = self.headers(values)
-            return send.part_of(self._queue, messages, trace_of(headers), self._key(headers, body))
-        return send.part_of(self._queue, messages)
+            return send.part_of(self._name, messages, trace_of(headers), self._key(headers, body))
+        return send.part_of(self._name, messages)
 
     def content(self, part: SendPart, result: Sent) -> Content:
         return encode(send.SentOut(send.sent_messages(result)), self._type)
@@ -69,17 +80,36 @@ class _Send(_Native):
     async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         headers = self.headers(values)
         messages = send.batch_of(send.parse_send(body, self._form))
+        submit = self._submit_later(headers, body, reservation)
+        return encode(await send.send(submit, self._name, *messages, trace_of(headers)), self._type)
 
-        def submit(*arguments: Any, **options: Any) -> Any:  # as in the route, the key is checked after the messages
-            return submit_with(self._submitter, reservation, self._key(headers, body), *arguments, **options)
 
-        return encode(await send.send(submit, self._queue, *messages, trace_of(headers)), self._type)
+class _Publish(_Native):
+    resource = "topic"
+    status = 201
+    may_batch = True
+
+    def part(self, values: list[str], body: bytes) -> PublishPart | None:
+        params = publish.parse_publish(body, self._form)
+        if self.reads_headers:
+            headers = self.headers(values)
+            return publish.part_of(self._name, params, trace_of(headers), self._key(headers, body))
+        return publish.part_of(self._name, params, {}, None)
+
+    def content(self, part: PublishPart, result: Published) -> Content:
+        return encode(publish.published(result), self._type)
+
+    async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
+        headers = self.headers(values)
+        params = publish.parse_publish(body, self._form)
+        submit = self._submit_later(headers, body, reservation)
+        return encode(await publish.publish(submit, self._name, params, trace_of(headers)), self._type)
 
 
 class _Receive(_Native):
     async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         params = parse(body, receive.ReceiveIn, self._form)
-        operation = receive.receive_of(self._queue, params, self._form)
+        operation = receive.receive_of(self._name, params, self._form)
         caller = self._submitter, self._key(self.headers(values), body), self.app[DRAIN]
         return encode(
             await receive.receive(*caller, operation, params, reservation, raw=self._type == MSGPACK), self._type
@@ -90,7 +120,7 @@ class _Ack(_Native):
     may_batch = True
 
     def part(self, values: list[str], body: bytes) -> AckPart | None:
-        return None if "Idempotency-Key" in self.headers(values) else settle.part_of(self._queue, body, self._form)
+        return None if "Idempotency-Key" in self.headers(values) else settle.part_of(self._name, body, self._form)
 
     def content(self, part: AckPart, result: dict[str, Missed]) -> Content:
         return encode(settle.acked(part, result), self._type)
@@ -98,11 +128,12 @@ class _Ack(_Native):
     async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         params = parse(body, settle.AckIn, self._form)
         submit = partial(submit_with, self._submitter, reservation, self._key(self.headers(values), body))
-        return encode(await settle.ack(submit, self._queue, params, self.client), self._type)
+        return encode(await settle.ack(submit, self._name, params, self.client), self._type)
 
 
-KINDS: dict[object, type[_Send | _Receive | _Ack]] = {
+KINDS: dict[object, type[_Send | _Publish | _Receive | _Ack]] = {
     send.send_messages: _Send,
+    publish.publish_messages: _Publish,
     receive.receive_messages: _Receive,
     settle.ack_messages: _Ack,
 }

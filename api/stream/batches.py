@@ -1,4 +1,4 @@
-"""Starts the requests of one caller's streams. Sends and acks go to the batcher (`api.gateway.batcher`)."""
+"""Starts the requests of one caller's streams. Sends, publishes and acks go to the batcher (`api.gateway.batcher`)."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ import time
 from collections.abc import Awaitable
 from typing import Any, TypeVar
 
-from trimaran.api.gateway.batcher import AckPart, Batcher, Part
+from trimaran.api.gateway.batcher import AckPart, Batcher, Part, PublishPart
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
-from trimaran.api.native.messages import send, settle
+from trimaran.api.native.messages import publish, send, settle
 from trimaran.api.stream import frames
 from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel
@@ -63,6 +63,8 @@ class _Frame:
                 return None
         if self._type is frames.Ack:
             return None if key else settle.part_of(self._name, self._body, form)
+        if self._type is frames.Publish:
+            return publish.part_of(self._name, publish.parse_publish(self._body, form), trace or {}, key)
         return send.part_of(self._name, send.batch_of(send.parse_send(self._body, form))[0], trace, key)
 
     def run_alone(self) -> None:
@@ -73,13 +75,18 @@ class _Frame:
     def succeed(self, part: Part, result: Any) -> None:
         self.caller.meter.record_request(self.kind.route, self.kind.status, time.monotonic() - self._started_s)
         if self._id:
-            document = settle.acked(part, result) if type(part) is AckPart else send.SentOut(send.sent_messages(result))
-            self._channel.write("ok", self._id, document)
+            self._channel.write("ok", self._id, _document(part, result))
         self._channel.end_request(len(self._body))
 
     def fail(self, error: Exception) -> None:
         self._channel.write("error", self._id, self.caller.refuse(self.kind.route, error, self._started_s))
         self._channel.end_request(len(self._body))
+
+
+def _document(part: Part, result: Any) -> object:
+    if type(part) is AckPart:
+        return settle.acked(part, result)
+    return publish.published(result) if type(part) is PublishPart else send.SentOut(send.sent_messages(result))
 
 
 class FrameBatcher(Batcher):
@@ -107,7 +114,7 @@ class Requests:
         request = _Frame(self.caller, channel, frame)
         size = len(frame.body)
         channel.begin_request(size)
-        is_send = type(frame) is frames.Send
+        is_send = type(frame) is frames.Send or type(frame) is frames.Publish
         is_ack = type(frame) is frames.Ack
         if is_send:
             self._sent_s = time.monotonic()

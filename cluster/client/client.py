@@ -29,6 +29,7 @@ from msgspec.structs import replace
 from trimaran.cluster.client.control import ControlClient, Observer
 from trimaran.cluster.client.deadlines import Deadlines
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.fan_outs import FanOuts
 from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.merging import Merged, MergePart, Merging
 from trimaran.cluster.client.reply import Reply
@@ -38,7 +39,7 @@ from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD, FRAME_BYTES_MAX, OPERATIONS
 from trimaran.cluster.runtime.time_slices import time_slice
-from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
+from trimaran.storage.levels import COMBINED_PUBLISHES_LEVEL, LEVEL_MAX, LEVEL_SERVED
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.command import Returns, level_of
 from trimaran.storage.operations.entry import (
@@ -53,6 +54,7 @@ from trimaran.storage.operations.entry import (
     encode_item,
     is_query,
 )
+from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import (
     DAMAGED,
@@ -181,6 +183,14 @@ class ShardClient(ControlClient):
         """Whether idempotency records from before a store migration may still exist."""
         return self.links.has_old_idempotency_keys
 
+    @property
+    def fan_outs(self) -> FanOuts:
+        """How far the publishes to this shard's topics may be combined."""
+        return self._merging.fan_outs
+
+    def _has_level(self, level: int) -> bool:
+        return level <= LEVEL_SERVED or any(report.level >= level for report in self.links.reports().values())
+
     # --- operations ---------------------------------------------------------------------------------------------------
 
     async def submit(
@@ -252,8 +262,7 @@ class ShardClient(ControlClient):
     def _drop_unsupported_values(self, call: _Call) -> None:
         """Remove the optional values of an operation if the shard's level lacks them."""
         inner = call.operation.inner
-        level = inner.level_required_by_values
-        if level <= LEVEL_SERVED or any(report.level >= level for report in self.links.reports().values()):
+        if self._has_level(inner.level_required_by_values):
             return
         plain = inner.without_optional_values()
         call.receive = plain if type(plain) is Receive else None
@@ -429,6 +438,8 @@ class ShardClient(ControlClient):
         self._finish(call)
         if type(outcome) is Received and call.receive is not None:
             self._merging.update_backlog(call.receive.queue, outcome)
+        elif type(inner := call.operation.inner) is Publish and self._has_level(COMBINED_PUBLISHES_LEVEL):
+            self.fan_outs.learn(inner, outcome)
         if isinstance(call.future, Merged):
             for receive, lost in call.future.complete(reply):
                 self.release_messages(receive, lost)

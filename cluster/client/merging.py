@@ -1,10 +1,11 @@
-"""Merges concurrent requests to one queue into a single operation, and splits its outcome among them.
+"""Merges concurrent requests to one queue or topic into a single operation, and splits its outcome among them.
 
-An operation costs the leader and every replica about the same for one message as for a hundred. Sends, acks and
-single-message receives therefore wait in a merge queue while `IN_FLIGHT_MAX` operations from it are in flight, and are
-then sent together. A request that finds fewer in flight is sent immediately.
+An operation costs the leader and every replica about the same for one message as for a hundred. Sends, publishes,
+acks and single-message receives therefore wait in a merge queue while `IN_FLIGHT_MAX` operations from it are in flight,
+and are then sent together. A request that finds fewer in flight is sent immediately.
 
     sends      share one block; each request keeps its options and keys, and its message ids follow the previous one's
+    publishes  are merged like sends, as far as the topic's fan-out allows (`cluster.client.fan_outs`)
     acks       concatenate their claims; the outcome counts the stale messages of each claim
     receives   are merged only while there is a backlog; each keeps its own token, so receipts cannot be guessed
 
@@ -23,13 +24,15 @@ from itertools import accumulate, islice, repeat
 from typing import TYPE_CHECKING, Literal
 
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.fan_outs import FanOuts
 from trimaran.cluster.client.reply import Reply
-from trimaran.storage.block import join_blocks, split_block
+from trimaran.storage.block import join, join_blocks, messages_between, split_block
 from trimaran.storage.limits import QUEUES_MAX
 from trimaran.storage.operations.entry import Operation, Outcome
+from trimaran.storage.operations.publish import Publish, Published, combine
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.send import Send, SendKey, Sent
+from trimaran.storage.operations.send import Send, SendKey, Sent, shifted_keys
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Settled, spans_of
 from trimaran.storage.options import Run, append_runs
 
@@ -47,7 +50,7 @@ REQUEST_BYTES_MAX = 64 * 1024
 IN_FLIGHT_MAX = 8
 """Operations in flight per merge queue. With only a few, requests miss the leader's next entry, which costs a sync."""
 NO_BLOCK = memoryview(b"")
-Mergeable = Send | Ack | Receive
+Mergeable = Send | Publish | Ack | Receive
 
 
 class MergePart:
@@ -55,13 +58,15 @@ class MergePart:
     alone.
     """
 
-    __slots__ = ("block", "future", "merged", "messages", "operation", "was_sent")
+    __slots__ = ("block", "future", "merged", "messages", "messages_max", "operation", "was_sent")
 
     def __init__(self, operation: Mergeable, block: bytes, future: asyncio.Future[Reply | None]) -> None:
         self.operation = operation
         self.block = block
         self.future = future
         self.messages = _messages_in(operation)
+        self.messages_max = MERGED_MESSAGES_MAX
+        """The most messages of a merged operation that carries this request."""
         self.was_sent = False
         self.merged: Merged | None = None
         """The merged operation that carries this request, for as long as any request is waiting for it."""
@@ -157,6 +162,7 @@ class MergeQueue:
         while self.waiting and self.in_flight < IN_FLIGHT_MAX:
             parts = list[MergePart]()
             messages = 0
+            messages_max = MERGED_MESSAGES_MAX
             size = 0
             spans = set[int]()
             while self.waiting:
@@ -165,7 +171,9 @@ class MergeQueue:
                 size = size + len(part.block)
                 if type(part.operation) is Ack:
                     spans |= spans_of(part.operation.claims)
-                if parts and (messages > MERGED_MESSAGES_MAX or size > MERGED_BYTES_MAX or len(spans) > SPANS_MAX):
+                elif type(part.operation) is Publish:
+                    messages_max = min(messages_max, part.messages_max)
+                if parts and (messages > messages_max or size > MERGED_BYTES_MAX or len(spans) > SPANS_MAX):
                     break
                 self.waiting.popleft()
                 if not part.future.done():  # skip requests that were abandoned before being sent
@@ -185,6 +193,7 @@ class Merging:
         self._due: dict[MergeQueue, None] = {}
         self._backlogs: set[str] = set()
         """Queues that still had ready messages after the latest receive."""
+        self.fan_outs = FanOuts()
 
     def can_merge(self, operation: Operation, block: bytes) -> TypeIs[Mergeable]:
         """Whether an operation may be merged with others."""
@@ -193,6 +202,9 @@ class Merging:
         if type(operation) is Receive:
             is_plain = operation.messages_max == 1 and not (operation.consumer or operation.filter or operation.others)
             return is_plain and operation.queue in self._backlogs
+        if type(operation) is Publish:
+            is_small = operation.count <= REQUEST_MESSAGES_MAX and len(block) <= REQUEST_BYTES_MAX
+            return is_small and operation.count <= self.fan_outs.messages_max(operation)
         return type(operation) is Ack and not operation.notes and 0 < len(operation.claims) <= REQUEST_MESSAGES_MAX
 
     def update_backlog(self, queue: str, received: Received) -> None:
@@ -213,6 +225,8 @@ class Merging:
     def add(self, operation: Mergeable, block: bytes) -> MergePart:
         """Append a request to its merge queue."""
         part = MergePart(operation, block, asyncio.get_running_loop().create_future())
+        if type(operation) is Publish:
+            part.messages_max = self.fan_outs.messages_max(operation)
         name = _merge_key(operation)
         merge_queue = self._merge_queues.get(name)
         if merge_queue is None:
@@ -257,6 +271,8 @@ def _merge_key(operation: Mergeable) -> tuple[object, ...]:
         return (Send, operation.queue, bool(operation.counted), operation.dedup_window_ms, operation.sender)
     if type(operation) is Receive:
         return (Receive, operation.queue, operation.lease_ms)
+    if type(operation) is Publish:
+        return (Publish, operation.shared_values)
     assert type(operation) is Ack
     return (Ack, operation.queue, operation.late)
 
@@ -266,6 +282,8 @@ def _messages_in(operation: Mergeable) -> int:
         return operation.count
     if type(operation) is Receive:
         return operation.messages_max
+    if type(operation) is Publish:
+        return operation.count
     assert type(operation) is Ack
     return sum([claim.count for claim in operation.claims])
 
@@ -285,6 +303,9 @@ def _merge(parts: list[MergePart]) -> tuple[Mergeable, bytes]:
         return first, parts[0].block
     if isinstance(first, Ack):
         return Ack(first.queue, [claim for part in parts for claim in _claims(part)], first.late), b""
+    if isinstance(first, Publish):
+        publish = combine([part.operation for part in parts if type(part.operation) is Publish])
+        return publish, _join_forms(parts) if first.enveloped else _join(parts)
     runs: list[Run] = []
     counted: list[int] = []
     keys: list[SendKey] = []
@@ -294,15 +315,25 @@ def _merge(parts: list[MergePart]) -> tuple[Mergeable, bytes]:
         assert type(send) is Send
         append_runs(runs, count, send.runs, send.count)
         counted += send.counted
-        keys += [SendKey(count + each.first, each.count, each.key, each.fingerprint, each.owner) for each in send.keys]
+        keys += shifted_keys(send.keys, count)
         count += send.count
-    block = join_blocks([(part.messages, part.block) for part in parts])
-    return Send(first.queue, count, runs, counted, first.dedup_window_ms, keys, first.sender), block
+    return Send(first.queue, count, runs, counted, first.dedup_window_ms, keys, first.sender), _join(parts)
 
 
-def _split(parts: list[MergePart], outcome: Outcome) -> Iterator[Outcome]:
-    """Split the outcome of merged sends or acks into one outcome per request."""
-    if type(outcome) is Sent:
+def _join(parts: list[MergePart]) -> bytes:
+    return join_blocks([(part.messages, part.block) for part in parts])
+
+
+def _join_forms(parts: list[MergePart]) -> bytes:
+    """Join the blocks of enveloped publishes: all raw messages, and then all enveloped ones."""
+    forms = [list(messages_between(part.block, 2 * part.messages, 0, 2 * part.messages)) for part in parts]
+    raw = [message for both in forms for message in both[: len(both) // 2]]
+    return join(raw + [message for both in forms for message in both[len(both) // 2 :]])
+
+
+def _split(parts: list[MergePart], outcome: Outcome) -> Iterable[Outcome]:
+    """Split the outcome of merged sends, publishes or acks into one outcome per request."""
+    if isinstance(outcome, Sent | Published):
         counts = [part.messages for part in parts]
         return outcome.parts(zip(accumulate(counts, initial=0), counts, strict=False))
     assert type(outcome) is Settled

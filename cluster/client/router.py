@@ -132,10 +132,13 @@ class ShardRouter:
         """Return the client of one shard, for its control requests and reports. Use `submit_to` for operations."""
         return self.data_shards[shard] if shard else self.shard_0
 
+    def client_for(self, name: str) -> ShardClient:
+        """Return the client of the shard that serves a name, according to the latest known map."""
+        return self.client_of(self.routes.shard_of(name)) if self.data_shards else self.shard_0
+
     def level_for(self, name: str) -> int:
         """Return the level of the shard that serves a name, as its replicas report it."""
-        client = self.client_of(self.routes.shard_of(name) if self.data_shards else 0)
-        return max((report.level for report in client.reports().values()), default=LEVEL_SERVED)
+        return max((report.level for report in self.client_for(name).reports().values()), default=LEVEL_SERVED)
 
     @property
     def shards_with_authorities(self) -> list[int]:
@@ -148,8 +151,7 @@ class ShardRouter:
 
     def date_ms_for(self, name: str) -> int | None:
         """Return the calendar time of the shard that serves a name, or None if its leader does not report it."""
-        client = self.client_of(self.routes.shard_of(name)) if self.data_shards else self.shard_0
-        return client.links.clock.date_ms(time.monotonic())
+        return self.client_for(name).links.clock.date_ms(time.monotonic())
 
     def recovery_count(self, shard: int) -> int:
         """Return how often a shard has been recovered by force, according to its replicas' reports."""

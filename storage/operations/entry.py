@@ -164,7 +164,7 @@ class Keyed(Command[Any], frozen=True, tag=11):
 
     @property
     def is_valid(self) -> bool:
-        has_more_keys = type(self.operation) is Send and bool(self.operation.keys)
+        has_more_keys = isinstance(self.operation, Send | Publish) and bool(self.operation.keys)
         return len(self.key) == 16 and fits(self.owner, ACCESS_KEY_ID_MAX) and not has_more_keys
 
     @property

@@ -20,7 +20,7 @@ KEYS_PER_COST = 8
 
 
 class SendKey(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The idempotency key of the request that gave `count` messages of a send, from position `first` on.
+    """The idempotency key of the request that gave `count` messages of a send or publish, from position `first` on.
 
     The other fields are those of `storage.operations.entry.Keyed`, and the stored record is the same.
     """
@@ -30,6 +30,21 @@ class SendKey(msgspec.Struct, array_like=True, frozen=True, gc=False):
     key: bytes
     fingerprint: bytes
     owner: str
+
+
+def are_valid_keys(keys: list[SendKey], count: int) -> bool:
+    """Whether each key is well-formed, and has its own positions, in ascending order, among `count` messages."""
+    end = 0
+    for each in keys:
+        if each.first < end or each.count < 1 or len(each.key) != 16 or not fits(each.owner, ACCESS_KEY_ID_MAX):
+            return False
+        end = each.first + each.count
+    return end <= count
+
+
+def shifted_keys(keys: list[SendKey], by: int) -> list[SendKey]:
+    """Return the keys of an operation whose messages follow `by` others."""
+    return [SendKey(by + each.first, each.count, each.key, each.fingerprint, each.owner) for each in keys]
 
 
 def _cost_of_send(send: Send, layout: QueueLayout) -> int:
@@ -61,13 +76,10 @@ class Send(Command["Sent"], frozen=True, tag=4):
 
     @property
     def is_valid(self) -> bool:
-        end = 0
-        for each in self.keys:
-            if each.first < end or each.count < 1 or len(each.key) != 16 or not fits(each.owner, ACCESS_KEY_ID_MAX):
-                return False
-            end = each.first + each.count
+        if self.keys and not are_valid_keys(self.keys, self.count):
+            return False
         has_valid_runs = not self.runs or all(run.is_valid for run in self.runs)
-        return has_valid_runs and 0 <= self.dedup_window_ms <= DAY_MS and (not self.keys or end <= self.count)
+        return has_valid_runs and 0 <= self.dedup_window_ms <= DAY_MS
 
 
 class SentRun(msgspec.Struct, array_like=True, frozen=True):

@@ -9,6 +9,7 @@ interrupted client still finds its outcome.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
 
 from trimaran.storage import keys, records
 from trimaran.storage.limits import (
@@ -20,6 +21,7 @@ from trimaran.storage.limits import (
     KEYS_BYTES_SOFT_MAX,
 )
 from trimaran.storage.operations.entry import Keyed, Outcome, decode_outcome, encode_outcome
+from trimaran.storage.operations.publish import Published
 from trimaran.storage.operations.refusals import IDEMPOTENCY_MISMATCH, IDEMPOTENCY_WINDOW_FULL, Refused
 from trimaran.storage.operations.send import SendKey, Sent
 from trimaran.storage.operations.settle import Ack, Extend, Nack, Settled
@@ -65,9 +67,9 @@ def remember(work: UnitOfWork, operation: Keyed, outcome: Outcome) -> None:
 
 
 def check_unused(work: UnitOfWork, send_keys: list[SendKey]) -> Refused | None:
-    """Return a refusal unless all keys of a combined send are new and distinct, and may be stored.
+    """Return a refusal unless all keys of a combined operation are new and distinct, and may be stored.
 
-    Like a single record, the records of one send may take an access key beyond `KEYS_BYTES_MAX`.
+    Like a single record, the records of one operation may take an access key beyond `KEYS_BYTES_MAX`.
     """
     names = [keys.idempotency_record_key(each.key) for each in send_keys]
     if len(set(names)) < len(names) or any(identifiers.get(work.state, name) for name in names):
@@ -77,9 +79,11 @@ def check_unused(work: UnitOfWork, send_keys: list[SendKey]) -> Refused | None:
     return None
 
 
-def remember_parts(work: UnitOfWork, send_keys: list[SendKey], sent: Sent) -> None:
-    """Store each request's part of a combined send's outcome under its key."""
-    for each, own in zip(send_keys, sent.parts([(each.first, each.count) for each in send_keys]), strict=True):
+def remember_parts(work: UnitOfWork, send_keys: list[SendKey], outcome: Sent | Published) -> None:
+    """Store each request's part of a combined operation's outcome under its key."""
+    places = [(each.first, each.count) for each in send_keys]
+    parts: Iterable[Outcome] = outcome.parts(places)
+    for each, own in zip(send_keys, parts, strict=True):
         _store(work, each, own)
 
 

@@ -41,6 +41,7 @@ from trimaran.storage.operations.refusals import (
     COPIES_LIMIT,
     GROUP_REQUIRED,
     MALFORMED,
+    SETTINGS_CHANGED,
     SUBSCRIBED_QUEUE_MISSING,
     TARGETS_CHANGED,
     TOPIC_NOT_FOUND,
@@ -74,6 +75,8 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
     count = operation.count
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
+    if any(topic.labels.get(name, "") != value for name, value in operation.assumed_labels.items()):
+        return Refused(SETTINGS_CHANGED)
     block = read_block(bodies, count * (1 + operation.enveloped))
     if block is None or operation.targets is None or not _is_consistent(operation):
         return Refused(MALFORMED)
@@ -106,6 +109,8 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
         for delivery in deliveries:
             queue = delivery.queue
             placed = _place(work, topic, delivery, delivery.queue, batches, forms)
+            if isinstance(placed, Refused) and operation.is_combined:
+                return placed
             if isinstance(placed, Refused) and delivery.fallback:
                 queue = delivery.fallback
                 placed = _place(work, topic, delivery, delivery.fallback, batches, forms)

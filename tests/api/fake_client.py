@@ -36,11 +36,12 @@ from trimaran.cluster.replica_process.audit_requests import answer_audit_request
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.filters.budget import Budget
 from trimaran.storage.filters.indexer import Indexer
-from trimaran.storage.levels import LEVEL_MAX, read_level
+from trimaran.storage.levels import COMBINED_PUBLISHES_LEVEL, LEVEL_MAX, read_level
 from trimaran.storage.lookup import find_queue, read_key_record
 from trimaran.storage.machine import apply
 from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome, Query, encode_entry, encode_item
+from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.timers import RunTimers
@@ -128,6 +129,8 @@ class FakeClient(ShardRouter, ShardClient):
         receive = operation.operation if isinstance(operation, Keyed) else operation
         if not isinstance(receive, Receive):
             reply = self._apply(operation, block)
+            if type(receive) is Publish and read_level(self.store) >= COMBINED_PUBLISHES_LEVEL:
+                self.fan_outs.learn(receive, reply.outcome)
             async with self._sent:
                 self._sent.notify_all()
             return reply

@@ -26,7 +26,7 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.topics import GetTopic, ListSubscriptions, PutSubscription, PutTopic
+from trimaran.storage.operations.topics import ListSubscriptions, PutSubscription, PutTopic
 
 
 def text(value: str, kind: str = "String") -> dict[str, str]:
@@ -376,7 +376,7 @@ async def test_batch_is_published_in_one_operation(aws: Aws) -> None:
     before = len(aws.sns.gateway.client.asked)
     entries = [{"Id": "a", "Message": "1"}, {"Id": "b", "Message": "2"}]
     result = await aws.sns("PublishBatch", TopicArn=NEWS, PublishBatchRequestEntries=entries)
-    assert [type(each) for each in aws.sns.gateway.client.asked[before:]] == [GetTopic, Publish]
+    assert [type(each) for each in aws.sns.gateway.client.asked[before:]] == [Publish]
     assert [each["Id"] for each in result["Successful"]] == ["a", "b"]
     assert len({each["MessageId"] for each in result["Successful"]}) == 2
     assert await aws.bodies() == ["1", "2"]

@@ -145,7 +145,7 @@ def scripts() -> list[Script]:
     cases += (_refused_and_repeated_runs, _selective_redrives, _bulk_changes, _conditional_changes)
     cases += (_default_dedup_and_replacements, _needed_queues, _moved_dedup_ids, _recreated_topic)
     cases += (_deleting_transactions,)
-    cases += (_ledgers,)
+    cases += (_ledgers, _combined_publishes)
     cases += (_unlimited_retention, _used_ids)
     cases += (_workflow_digests, _declined_backups)
     cases += (_rate_windows, _changed_limits)
@@ -1099,6 +1099,21 @@ def _needed_queues() -> Writer:
     version = records.decode_topic(log.stored(keys.topic_key("t"))).version
     publish = Publish("t", 1, targets=[Target("s", version, [(0, 1)], "q")], version=version)
     log.do(publish, msgspec.structs.replace(publish, skips_missing_queues=True))
+    return log
+
+
+def _combined_publishes() -> Writer:
+    log = Writer("publishes of several requests, with their keys and assumed labels")
+    log.do(RaiseLevel(13))
+    log.queue("q", messages_max=4)
+    log.queue("spare")
+    log.do(topics.PutTopic("t", labels={"a": "1"}), topics.PutSubscription("t", "s", "q", dead_letter_queue="spare"))
+    version = records.decode_topic(log.stored(keys.topic_key("t"))).version
+    publish = Publish("t", 3, targets=[Target("s", version, [(0, 3)], "q", False, "spare")], version=version)
+    send_keys = [SendKey(0, 1, b"a" * 16, b"f" * 16, ""), SendKey(1, 2, b"b" * 16, b"f" * 16, "")]
+    for labels in ({"a": ""}, {"a": "1", "b": ""}, {}):
+        log.do(msgspec.structs.replace(publish, keys=send_keys, is_combined=True, assumed_labels=labels))
+    log.do(Keyed(b"b" * 16, b"f" * 16, publish), msgspec.structs.replace(publish, is_combined=True), publish)
     return log
 
 

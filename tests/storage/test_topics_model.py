@@ -21,11 +21,13 @@ from trimaran.storage.filters.budget import Budget, run_to_completion
 from trimaran.storage.filters.subscriptions import compile_subscriptions, find_topic
 from trimaran.storage.limits import TOPIC_DEDUP_MS
 from trimaran.storage.operations import refusals
+from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.publish import Publish, Target
 from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.send import SendKey
 from trimaran.storage.operations.settle import Ack, Claim, Nack
 from trimaran.storage.operations.topics import (
     DeleteSubscription,
@@ -97,6 +99,23 @@ class Topics(ModelComparison):
         operation = Publish(topic, len(bodies), keys, send.runs, enveloped)
         operation = replace(operation, skips_missing_queues=enveloped and self.model.level >= 13)
         self.publish(operation, bodies + second, more=more)
+
+    @rule(topic=st.sampled_from(TOPICS), runs=RUNS, names=st.lists(st.integers(0, 20), min_size=3), labels=LABELS)
+    def publish_combined_and_retry(self, topic: str, runs: Runs, names: list[int], labels: dict[str, str]) -> None:
+        """Each run is a request with a key. Each is then repeated alone."""
+        if self.model.level < 13:
+            return
+        counts = [len(bodies) for _, bodies in runs]
+        keys = [
+            SendKey(sum(counts[:at]), count, bytes([names[at]]) * 16, b"f" * 16, "") for at, count in enumerate(counts)
+        ]
+        send, bodies = sending("", runs)
+        self.publish(
+            Publish(topic, len(bodies), [], send.runs, keys=keys, is_combined=True, assumed_labels=labels), bodies
+        )
+        for each, run in zip(keys, runs, strict=True):
+            send, bodies = sending("", [run])
+            self.publish(Keyed(each.key, each.fingerprint, Publish(topic, len(bodies), [], send.runs)), bodies)
 
     @rule(topic=st.sampled_from(TOPICS), bodies=st.lists(BODIES, min_size=1, max_size=4), more=MORE)
     def publish_plainly(self, topic: str, bodies: list[Body], more: bool) -> None:

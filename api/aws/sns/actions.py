@@ -24,7 +24,7 @@ HANDLERS: dict[str, Handler] = {
     "ListTagsForResource": topic_actions.list_tags_for_resource,
     "ListTopics": topic_actions.list_topics,
     "Publish": publish_actions.publish,
-    "PublishBatch": publish_actions.publish_batch,
+    "PublishBatch": publish_actions.publish,
     "PutDataProtectionPolicy": topic_actions.put_data_protection_policy,
     "RemovePermission": topic_actions.remove_permission,
     "SetSubscriptionAttributes": subscription_actions.set_subscription_attributes,

@@ -11,22 +11,25 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
+from trimaran.api.gateway.batcher import PublishPart
 from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn, encode_message
-from trimaran.api.gateway.message_options import read_runs
+from trimaran.api.gateway.message_options import has_options, read_runs
 from trimaran.api.gateway.submit import ENVELOPE_BYTES, Submit, query, submit
 from trimaran.api.gateway.tracing import Trace, trace_of
 from trimaran.api.http.fields import Duplicate, Id, RoutingKey, Time, describe
+from trimaran.api.http.idempotency import RequestKey
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
-from trimaran.api.http.request import choice, path_number, queue_name, read_either, respond, too_large
+from trimaran.api.http.request import JSON, choice, parse, path_number, queue_name, read_either, respond, too_large
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.messages.cloud_events import is_event
 from trimaran.api.native.messages.shared_ids import check_distinct
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import CONSISTENCY, KEY, TRACEPARENT, Route, Section, in_query
+from trimaran.cluster.client.merging import REQUEST_MESSAGES_MAX
 from trimaran.storage.block import encode_block
 from trimaran.storage.filters.patterns import PatternError, split_routing_key
 from trimaran.storage.limits import OPERATION_BYTES_MAX
-from trimaran.storage.operations.publish import Publish, originals_of
+from trimaran.storage.operations.publish import Publish, Published, originals_of
 from trimaran.storage.operations.refusals import MATCHING_TOO_LONG, SUBSCRIBED_QUEUE_MISSING, Refused
 from trimaran.storage.operations.topics import DryRunVerdicts, GetRoutes, PreviewPublish, Sample
 from trimaran.storage.options import Run
@@ -158,12 +161,34 @@ def _encode(
 ) -> tuple[str, list[str], list[tuple[bytes, bytes]], list[Run]]:
     """Return the template of the messages' JSON paths, their routing keys, their stored forms and their options."""
     batch, place = _publications(params)
+    if place == "$" and not has_options(params):  # the common case
+        key = params.routing_key and _routing_key(params.routing_key, "$.routing_key")
+        return place, [key], [encode_message(params, place, key, trace)], []
     places = [place.format(position=position) for position in range(len(batch))]
     keys = [_routing_key(each.routing_key, f"{at}.routing_key") for each, at in zip(batch, places, strict=True)]
     encoded = [encode_message(message, at, key, trace) for message, at, key in zip(batch, places, keys, strict=True)]
     runs = read_runs(batch, places)
     check_distinct(zip(keys, batch, strict=True), "$.messages")
     return place, keys, encoded, runs
+
+
+def parse_publish(body: bytes, form: str) -> PublishIn | PackedPublishIn:
+    """Decode the body of a publish. Raises `Problem`."""
+    return parse(body, PublishIn) if form == JSON else parse(body, PackedPublishIn, form)
+
+
+def part_of(
+    topic: str, params: PublishIn | PackedPublishIn, trace: Trace, key: RequestKey | None
+) -> PublishPart | None:
+    """Return a request's messages as a part of a batch, or None if they are too many. Raises `Problem`."""
+    if params.messages is not UNSET and len(params.messages) > REQUEST_MESSAGES_MAX:
+        return None
+    _, keys, encoded, runs = _encode(params, trace)
+    return PublishPart(_operation(topic, keys, runs), encoded, key)
+
+
+def _operation(topic: str, routing_keys: list[str], runs: list[Run]) -> Publish:
+    return Publish(topic, len(routing_keys), routing_keys if any(routing_keys) else [], runs)
 
 
 async def publish(
@@ -176,8 +201,12 @@ async def publish(
         if trace:  # the messages may fit without it
             return await publish(submit_operation, topic, params, {})
         raise too_large(OPERATION_BYTES_MAX)
-    operation = Publish(topic, len(encoded), keys if any(keys) else [], runs)
-    outcome = (await submit_operation(operation, block, as_problem=partial(_problem, place=place))).outcome
+    reply = await submit_operation(_operation(topic, keys, runs), block, as_problem=partial(_problem, place=place))
+    return published(reply.outcome)
+
+
+def published(outcome: Published) -> PublishedOut:
+    """Return the response to a publish."""
     at = timestamp(outcome.at_ms)
     messages = [
         RoutedOut(outcome.message_id + position, at, _placed(outcome.routed, position))

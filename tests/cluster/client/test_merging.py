@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from tests.cluster.client.fake_shard import RulesShard, connected
+from tests.cluster.routing import routed
 from tests.waiting import eventually
 from trimaran.cluster.client.client import ShardClient, _Call
 from trimaran.cluster.client.errors import ClusterError
@@ -20,21 +22,34 @@ from trimaran.cluster.client.merging import (
     MergePart,
 )
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import OUTCOMES
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import BACKLOG_MESSAGES, CHUNK_MESSAGES_MAX
 from trimaran.storage.lookup import find_queue
-from trimaran.storage.operations.entry import ITEM_HEADER, Item, Keyed, Operation, Outcome, encode_outcome
+from trimaran.storage.operations.entry import (
+    ITEM_HEADER,
+    Item,
+    Keyed,
+    Operation,
+    Outcome,
+    block_of,
+    encode_item,
+    encode_outcome,
+)
 from trimaran.storage.operations.messages import AwaitCompletion
+from trimaran.storage.operations.publish import Publish, Published
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import BODY_TOO_LARGE, IDEMPOTENCY_MISMATCH, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.send import Send, SendKey, Sent, SentRun
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Nack, Settled
+from trimaran.storage.operations.topics import PutSubscription, PutTopic
 from trimaran.storage.options import Options, Run
 from trimaran.storage.queries.answer import answer
+from trimaran.storage.records import Placed, Routed
 from trimaran.storage.settings import QueueSettings
 
 IN_FLIGHT_MAX = 2
@@ -560,3 +575,32 @@ async def test_merged_acks_touch_a_bounded_number_of_chunks(shard: RulesShard, c
     expected = await outcomes([ask(client, ack) for ack in acks])
     assert expected == [Settled([ack.claims[0].message_id]) for ack in acks]
     assert max(len(each.claims) for each in shard.asked if isinstance(each, Ack)) == SPANS_MAX
+
+
+@pytest.mark.parametrize("enveloped", [False, True])
+async def test_merged_publishes_each_get_their_own_ids_and_keys(
+    shard: RulesShard, client: ShardClient, enveloped: bool
+) -> None:
+    def publish(number: int, *bodies: bytes) -> Awaitable[Reply]:
+        operation = Publish("t", len(bodies), enveloped=enveloped, keys=with_key(number, len(bodies)).keys)
+        forms = [*bodies, *(body.upper() for body in bodies if enveloped)]
+        return client.submit(operation, encode_block([(body, b"") for body in forms]), timeout_ms=5000)
+
+    def route(connection: Connection, item: Item) -> None:
+        raw = encode_item(item.session, item.seq, item.operation, item.block)
+        found = routed(shard.store, GatewayRequest("gateway", item.session, item.seq, item.operation, raw, 0.0, 0))
+        shard.take(connection, replace(item, operation=found.operation, block=block_of(found.raw)))
+
+    await ask(client, PutTopic("t"))
+    await ask(client, PutSubscription("t", "s", "q", enveloped=enveloped))
+    shard.on_operation = route
+    await publish(1, b"a")
+    shard.asked.clear()
+    replies = await asyncio.gather(publish(2, b"b", b"c"), publish(3, b"d"))
+    assert [(each.count, len(each.keys)) for each in shard.asked] == [(3, 2)]
+    assert [reply.outcome for reply in replies] == [
+        Published(first, count, shard.now_ms, [Routed("s", "q", [Placed(0, count, first)])])
+        for first, count in ((2, 2), (4, 1))
+    ]
+    assert await retried(client, 3) == replies[1].outcome
+    assert b"".join((await received(client, 10)).values()) == (b"ABCD" if enveloped else b"abcd")

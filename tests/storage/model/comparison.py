@@ -166,7 +166,7 @@ class ModelComparison(RuleBasedStateMachine):
         if not more:
             self.propose()
 
-    def publish(self, operation: Publish, bodies: list[Body], *, more: bool = False) -> None:
+    def publish(self, operation: Publish | Keyed, bodies: list[Body], *, more: bool = False) -> None:
         """Publish as a leader does: apply pending changes of subscriptions first, then route."""
         changes = PutTopic | DeleteTopic | PutSubscription | DeleteSubscription
         changes |= PutHttpSubscription | ConfirmHttpSubscription
@@ -174,14 +174,15 @@ class ModelComparison(RuleBasedStateMachine):
             self.propose()
         self.publish_without_flush(operation, bodies, more=more)
 
-    def publish_without_flush(self, operation: Publish, bodies: list[Body], *, more: bool = False) -> None:
+    def publish_without_flush(self, operation: Publish | Keyed, bodies: list[Body], *, more: bool = False) -> None:
         """Route a publish by the applied state, ignoring pending operations."""
-        topic = find_topic(self.stores[0], operation.topic)
+        publish = operation.inner
+        topic = find_topic(self.stores[0], publish.topic)
         targets: list[Target] = []
         if topic is not None:
             table = run_to_completion(compile_subscriptions(self.stores[0], topic, Budget()))
-            targets = run_to_completion(table.targets(operation, memoryview(encode_block(bodies)), Budget()))
-        self.add(1, msgspec.structs.replace(operation, targets=targets), bodies, more=more)
+            targets = run_to_completion(table.targets(publish, memoryview(encode_block(bodies)), Budget()))
+        self.add(1, operation.with_inner(msgspec.structs.replace(publish, targets=targets)), bodies, more=more)
 
     def propose(self, pause_ms: int = 0, back_ms: int = 0) -> None:
         """Apply all pending operations as one entry, and compare the results."""

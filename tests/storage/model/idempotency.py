@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from trimaran.storage import limits
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome, encode_outcome
+from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend, Nack, Settled
@@ -72,11 +73,11 @@ class IdempotencyRecords:
 
 
 def has_misplaced_keys(operation: Operation) -> bool:
-    """Whether a send with keys is part of another operation, or its keys lack ascending positions of their own."""
+    """Whether an operation with keys is part of another one, or its keys lack ascending positions of their own."""
     if isinstance(operation, Keyed | Transaction):
         parts = [operation.operation] if isinstance(operation, Keyed) else operation.steps
-        return any(isinstance(part, Send) and part.keys for part in parts)
-    if not isinstance(operation, Send):
+        return any(isinstance(part, Send | Publish) and part.keys for part in parts)
+    if not isinstance(operation, Send | Publish):
         return False
     positions = [each.first + offset for each in operation.keys for offset in range(each.count)]
     is_ascending = positions == [position for position in range(operation.count) if position in positions]

@@ -29,7 +29,7 @@ from tests.storage.model.restores import Restores
 from tests.storage.model.schedules import Schedules
 from tests.storage.model.sending import Sending, share_of
 from tests.storage.model.state import Body, Message, Queue, Session, rank
-from tests.storage.model.topics import Topics
+from tests.storage.model.topics import Topics, share_of_publish
 from trimaran.storage import limits
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations import refusals
@@ -143,7 +143,7 @@ class Naive:
         match operation:
             case Keyed():
                 return self.keyed(operation, bodies, actual)
-            case Send() if operation.keys:
+            case Send() | Publish() if operation.keys:
                 return self.combined(operation, bodies, actual)
             case MarkRestored() | ResumeCluster():
                 return self.restores.do(operation)
@@ -290,8 +290,8 @@ class Naive:
             self.keys.remember(operation, outcome)
         return outcome
 
-    def combined(self, operation: Send, bodies: list[Body], actual: Outcome) -> Outcome:
-        """Apply a send with the keys of several requests. Each key gets the record of a `Keyed` send."""
+    def combined(self, operation: Send | Publish, bodies: list[Body], actual: Outcome) -> Outcome:
+        """Apply an operation with the keys of several requests. Each key gets the record of a `Keyed` operation."""
         requests = [Keyed(each.key, each.fingerprint, operation, each.owner) for each in operation.keys]
         names = [request.key for request in requests]
         if any(name in self.keys.known or names.count(name) > 1 for name in names):
@@ -300,9 +300,10 @@ class Naive:
             if (refused := self.keys.recall(request)) is not None:
                 return refused
         outcome = self.do(replace(operation, keys=[]), bodies, actual)
-        if isinstance(outcome, Sent):
+        if not isinstance(outcome, Refused):
+            share = share_of if isinstance(outcome, Sent) else share_of_publish
             for request, each in zip(requests, operation.keys, strict=True):
-                self.keys.remember(request, share_of(outcome, each.first, each.count))
+                self.keys.remember(request, share(outcome, each.first, each.count))
         return outcome
 
     def transact(self, operation: Transaction, bodies: list[Body]) -> Outcome:

@@ -126,6 +126,8 @@ class Topics:
 
     def publish(self, topic: Topic, operation: Publish, bodies: list[Body]) -> Outcome:
         """Send to each queue in turn, and restore a copy of the previous state if one refuses."""
+        if any(topic.labels.get(name, "") != text for name, text in operation.assumed_labels.items()):
+            return Refused(refusals.SETTINGS_CHANGED)
         count = operation.count
         requests = [run.options for run in operation.runs for _ in range(run.count)] or [Options()] * count
         keys = operation.routing_keys or [""] * count
@@ -170,7 +172,8 @@ class Topics:
                 if destination is None or not mine:
                     continue
                 reported = self.send(topic, operation.topic, destination, mine, requests, form)
-                if isinstance(reported, Refused) and destination is queue and instead is not None:
+                may_divert = destination is queue and instead is not None and not operation.is_combined
+                if isinstance(reported, Refused) and may_divert:
                     destination, reported = instead, self.send(topic, operation.topic, instead, mine, requests, form)
                 to = next(each for each, known in self.model.queues.items() if known is destination)
                 if isinstance(reported, Refused):
@@ -264,3 +267,17 @@ def fits(pattern: list[str], key: list[str]) -> bool:
 def is_foreign(subscription: PutSubscription, patterns: list[str]) -> bool:
     """Whether there are patterns, and the subscription's queue matches none."""
     return bool(patterns) and not any(fnmatchcase(subscription.queue.partition(MARK)[0], each) for each in patterns)
+
+
+def share_of_publish(outcome: Published, first: int, count: int) -> Published:
+    """The outcome of the request that gave these messages of a combined publish."""
+
+    def own(listed: list) -> list:
+        field = "position" if listed and isinstance(listed[0], Repeat) else "first"
+        inside = [each for each in listed if first <= getattr(each, field) < first + count]
+        return [msgspec.structs.replace(each, **{field: getattr(each, field) - first}) for each in inside]
+
+    routed = [Routed(each.subscription, each.queue, own(each.placed)) for each in outcome.routed if own(each.placed)]
+    fields = outcome.message_id + first, count, outcome.at_ms, routed
+    repeats = own(getattr(outcome, "repeats", []))
+    return PublishedWithRepeats(*fields, repeats) if repeats else Published(*fields)
