@@ -32,8 +32,9 @@ from trimaran.client.transport.settings import Settings, process_header
 from trimaran.client.transport.temporary_keys import KEY_EXPIRED, IssuedKey, TemporaryKeys
 
 if TYPE_CHECKING:
-    from trimaran.client.transport.connections import Connections
+    from trimaran.client.transport.connections import Connections, StreamSend
     from trimaran.client.transport.direct import DirectConnection
+    from trimaran.client.transport.lanes import Lane
     from trimaran.client.transport.stream import Stream
 
 BACKOFF_S = 0.05
@@ -125,6 +126,9 @@ class Nodes:
         self._uses_stream = uses_stream
         self._connections: Connections | None = None
         self._has_logged_outage = False
+        self._outage: dict[str, str] = {}
+        """The latest failure of each URL, since a node last completed a request."""
+        self._outage_began_s = 0.0
         self.was_given_urls = bool(urls)
         INSTANCES[self] = None
         for observer in list(OBSERVERS):
@@ -172,9 +176,11 @@ class Nodes:
         request = self.prepare(method, path, document, **options)
         if wait_s := _wait_s(path, document):
             request.timeout_s += wait_s
+            request.is_long_poll = True
             request.wait_until_s = time.monotonic() + wait_s
         elif path.endswith("/receive") and not (isinstance(document, dict) and "wait_ms" in document):
             request.timeout_s += QUEUE_WAIT_S_MAX
+            request.is_long_poll = True
         return await self.perform(request)
 
     def prepare(self, method: str, path: str, document: Any, **options: Unpack[RequestOptions]) -> Request:
@@ -203,14 +209,33 @@ class Nodes:
             if attempts.pause_s is not None:
                 await asyncio.sleep(attempts.pause_s)
             connections = await self._connect()
-            with attempts as url:
-                if self.temporary_keys is not None:
-                    attempts.authorize(await self.temporary_keys.get(connections.http, url))
-                transport = connections if self._uses_stream and not attempts.keeps_node else connections.http
-                document = await transport.send(url, request)
-                if not (request.wait_until_s and attempts.continue_poll(document)):
-                    self._has_logged_outage = False
-                    return Response(document, attempts.unknown_s < math.inf)
+            on_stream = self._on_stream(connections, request, attempts)
+            lane: Lane | None = None if on_stream or request.is_long_poll else connections.lane(request)
+            queued_s = None
+            if lane is not None and not lane.try_enter():
+                queued_s = time.monotonic()
+                # The cluster remembers an idempotency key only for a limited time, so such a retry must not wait long.
+                await lane.enter(is_urgent=attempts.unknown_s < math.inf)
+            try:
+                if lane is not None and queued_s is not None:
+                    attempts.resume(queued_s)
+                    connections = await self._connect()
+                    if on_stream := self._on_stream(connections, request, attempts):
+                        lane.leave()
+                        lane = None
+                with attempts as url:
+                    if self.temporary_keys is not None:
+                        attempts.authorize(await self.temporary_keys.get(connections.http, url))
+                    document = await (on_stream() if on_stream else connections.http.send(url, request))
+                    if not (request.wait_until_s and attempts.continue_poll(document)):
+                        self._has_logged_outage = False
+                        return Response(document, attempts.unknown_s < math.inf)
+            finally:
+                if lane is not None:
+                    lane.leave()
+
+    def _on_stream(self, connections: Connections, request: Request, attempts: _Attempts) -> StreamSend | None:
+        return connections.on_stream(self.urls[0], request) if self._uses_stream and not attempts.keeps_node else None
 
     def perform_blocking(self, request: Request, direct: DirectConnection) -> Any:
         """Like `perform`, but blocking: send the request on `direct` in the caller's thread, and return the body.
@@ -281,6 +306,8 @@ class _Attempts:
     _untrusted = 0
     """The number of attempts that failed because the node's certificate could not be verified."""
     _first_failure_s = 0.0
+    _waited_s = 0.0
+    """The time spent waiting for a connection since the first failure."""
     _key_was_refused = False
     """Whether the current node has already refused a temporary key as expired."""
     _has_warned = False
@@ -305,7 +332,7 @@ class _Attempts:
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
         match error:
             case None:
-                pass
+                self._nodes._outage.clear()
             case RetryableError():
                 self._fail_over(error)
             case TransportUnusableError():
@@ -321,10 +348,28 @@ class _Attempts:
                     self.keeps_node = True
                     self._key_was_refused = True
             case _:
-                if isinstance(error, APIError) and self._outcome == "unknown":
-                    error.outcome = "unknown"
+                if isinstance(error, APIError):
+                    self._nodes._outage.clear()
+                    if self._outcome == "unknown":
+                        error.outcome = "unknown"
                 return False
         return True
+
+    def resume(self, queued_s: float) -> None:
+        """Continue after a wait for a connection, which does not count towards the retry timeout.
+
+        Raises `Unavailable` if all nodes have failed for that long meanwhile. Otherwise, each waiting request would run
+        into its own timeouts in turn, and the last one would fail hours later.
+        """
+        nodes = self._nodes
+        now_s = time.monotonic()
+        failures = nodes._outage.copy()
+        outage_s = now_s - max(nodes._outage_began_s, self._first_failure_s or queued_s)
+        is_total = all(without_password(url) in failures for url in nodes.urls)
+        if is_total and outage_s > max(nodes.retry_timeout_s, LOG_OUTAGE_AFTER_S):
+            raise self._unavailable(failures)
+        self._waited_s += now_s - queued_s if self._first_failure_s else 0.0
+        self.keeps_node = False  # That node may have failed meanwhile.
 
     def authorize(self, key: IssuedKey) -> None:
         """Make this attempt with a temporary key."""
@@ -372,29 +417,35 @@ class _Attempts:
             self.unknown_s = min(self.unknown_s, self._started_s)
         self.pause_s = failure.pause_s
         if not failure.pause_s:
+            if not nodes._outage:
+                nodes._outage_began_s = time.monotonic()
+            nodes._outage[shown] = str(failure)
             _demote(nodes.urls, self._url)
             self.pause_s = 0.0 if self._count % len(nodes.urls) else min(BACKOFF_S * self._count, 1.0) * _jitter(0.5, 1)
         # Measure the retry timeout from the first failure, rather than from the start of the request. The time that a
         # long poll spent waiting before the failure must not use up the retry timeout.
         self._first_failure_s = self._first_failure_s or time.monotonic()
-        elapsed_s = time.monotonic() - self._first_failure_s
+        elapsed_s = time.monotonic() - self._first_failure_s - self._waited_s
         has_tried_all = self._count >= len(nodes.urls) or failure.pause_s
         if (has_tried_all and elapsed_s + self.pause_s > nodes.retry_timeout_s) or self._untrusted >= len(nodes.urls):
             if failure.rejection is not None:
                 failure.rejection.outcome = self._outcome
                 raise failure.rejection from None
-            detail = "; ".join(f"{url}: {reason}" for url, reason in self._failures.items())
-            if not failure.is_untrusted:
-                remedy = "Check that the nodes are running, and that the client's URLs or TRIMARAN_URL point to them"
-                within = f" within {nodes.retry_timeout_s:g} s" if nodes.retry_timeout_s else ""
-                detail = f"no node completed the request{within}. {detail}. {remedy}"
-            if self._outcome == "unknown" and self._request.method != "GET":
-                detail = f"{detail}. {_unknown_outcome_advice(self._request)}"
-            raise Unavailable(f"{detail}.", self._outcome, self._failures) from None
+            raise self._unavailable(self._failures, is_untrusted=failure.is_untrusted) from None
         if LOG_OUTAGE_AFTER_S < elapsed_s < nodes.retry_timeout_s and not nodes._has_logged_outage:
             nodes._has_logged_outage = True
             cause = "the cluster limits the rate of requests" if failure.pause_s else "the cluster is unavailable"
             log.warning("%s; retrying for up to %g s. %s: %s", cause, nodes.retry_timeout_s, shown, failure)
+
+    def _unavailable(self, failures: dict[str, str], *, is_untrusted: bool = False) -> Unavailable:
+        detail = "; ".join(f"{url}: {reason}" for url, reason in failures.items())
+        if not is_untrusted:
+            remedy = "Check that the nodes are running, and that the client's URLs or TRIMARAN_URL point to them"
+            within = f" within {self._nodes.retry_timeout_s:g} s" if self._nodes.retry_timeout_s else ""
+            detail = f"no node completed the request{within}. {detail}. {remedy}"
+        if self._outcome == "unknown" and self._request.method != "GET":
+            detail = f"{detail}. {_unknown_outcome_advice(self._request)}"
+        return Unavailable(f"{detail}.", self._outcome, failures)
 
 
 def _unknown_outcome_advice(request: Request) -> str:

@@ -43,6 +43,7 @@ class Request:
     headers: dict[str, str]
     timeout_s: float
     """How long one node may take to respond, or to take or send the next piece of a large body."""
+    is_long_poll: bool = False
     wait_until_s: float = 0.0
     """For a long poll, the monotonic time at which its wait ends."""
     token: bytes = b""

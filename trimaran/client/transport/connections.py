@@ -6,9 +6,10 @@ Importing this module imports aiohttp, which is slow. See `trimaran.client.trans
 import asyncio
 import math
 import re
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 from urllib.parse import unquote
 
@@ -16,10 +17,15 @@ import msgspec
 
 from trimaran.client.transport.attempts import Request
 from trimaran.client.transport.http import HttpTransport
+from trimaran.client.transport.lanes import Lane, lane_name
 from trimaran.client.transport.settings import Settings
 from trimaran.client.transport.stream import MESSAGE_BYTES_MAX, Stream
 from trimaran.client.transport.temporary_keys import TemporaryKeys
 
+REQUESTS_MAX = 64
+"""The most HTTP requests in flight in one lane. Long polls do not count."""
+REQUESTS_WHILE_OPENING_MAX = 8
+"""That limit while a stream opens. The waiting requests will use the stream, so further connections would be wasted."""
 _ROUTE = re.compile(r"/v1/(queues|topics)/([^/?#]+)/(\w+)")
 _INPUT = re.compile(r"/v1/queues/([^/?#]+)/messages/([0-9]{1,16})/input(\?check_only=true)?")
 """The first request for a step's input. One with `start` uses HTTP, because the frame omits a large page."""
@@ -33,6 +39,7 @@ _FRAMES = {
 }
 _OPTIONS = {"Idempotency-Key": "idempotency_key", "traceparent": "traceparent", "tracestate": "tracestate"}
 """Maps an HTTP header to the option that replaces the header when a request is sent over the WebSocket stream."""
+StreamSend = Callable[[], Awaitable[Any]]
 
 
 def _frame_for(request: Request) -> tuple[str, str, bytes] | None:
@@ -69,11 +76,13 @@ class Connections:
         """The URLs whose previous stream never opened."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._has_requested = False
+        self._newest: Stream | None = None
+        self._lanes: defaultdict[str, Lane] = defaultdict(lambda: Lane(self._requests_max))
 
-    def send(self, url: str, request: Request) -> Awaitable[Any]:
-        """Send a request once, over the WebSocket stream if possible.
+    def on_stream(self, url: str, request: Request) -> StreamSend | None:
+        """Return a function that sends the request once over the WebSocket stream.
 
-        HTTP is used if the stream is not open yet, or if no frame stands for this request.
+        Returns None if HTTP must be used: the stream is not open yet, or no frame stands for this request.
         """
         if frame := _frame_for(request):
             kind, name, body = frame
@@ -84,9 +93,18 @@ class Connections:
                 size = len(body) + len(request.path) + sum(map(len, request.headers.values()))
                 if size < min(MESSAGE_BYTES_MAX, stream.message_bytes_max // 2):
                     options = {_OPTIONS[name]: value for name, value in request.headers.items() if name in _OPTIONS}
-                    return stream.request(kind, name, msgspec.Raw(body), options, timeout_s=request.timeout_s)
+                    return partial(stream.request, kind, name, msgspec.Raw(body), options, timeout_s=request.timeout_s)
             self._has_requested = True
-        return self.http.send(url, request)
+        return None
+
+    def lane(self, request: Request) -> Lane:
+        """Return the lane in which a request waits for an HTTP connection."""
+        return self._lanes[lane_name(request)]
+
+    def _requests_max(self) -> int:
+        stream = self._newest
+        is_opening = stream is not None and not stream.opening_done.is_set() and stream.url not in self._failed
+        return REQUESTS_WHILE_OPENING_MAX if is_opening else REQUESTS_MAX
 
     async def for_subscription(self, url: str, *, is_urgent: bool = False) -> Stream | None:
         """Return an open stream to `url`, or None. It waits for the opening, unless the previous one failed."""
@@ -130,6 +148,7 @@ class Connections:
             for other in self._latest.values():
                 other.retire()
             stream = self._latest[url] = Stream(url, self.http, self._keys, lambda: self._on_node_failure(url))
+            self._newest = stream
             self._tasks.add(stream.task)
             stream.task.add_done_callback(self._tasks.discard)
         return stream
