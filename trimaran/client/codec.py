@@ -11,12 +11,15 @@ import msgspec
 
 from trimaran.client.options import Options, encode_options
 from trimaran.client.values.attributes import BUILT_INS
+from trimaran.client.values.bulk import has_only_json_values
 from trimaran.client.values.changes import Change, declared_type, find_change, find_loss, is_identical
 from trimaran.common.media_types import CONTENT_TYPE, IMPLIED_TEXT, JSON, is_json_type
 
 T = TypeVar("T")
 _OBJECT_OR_ARRAY = re.compile(r"\s*[{\[]")
 _read_plain = msgspec.json.Decoder().decode
+_READ_BACK_CHARS_MAX = 2000
+"""Up to this size, decoding a body is the cheapest test of whether it arrives intact."""
 _MASK = "*" * 10
 """pydantic writes this in place of a secret."""
 _SURROGATE = re.compile(r"\\ud[89a-f]", re.IGNORECASE)
@@ -94,7 +97,7 @@ def to_json(value: Any, value_type: Any = None) -> str:
     """
     try:
         text = write_json(value)
-        change = _find_loss(value, text) if value_type is None else _find_change(value, text, value_type)
+        change = _find_loss(value, text) if _is_untyped(value, value_type) else _find_change(value, text, value_type)
     except RecursionError:
         raise TypeError("the value contains itself, or is nested too deeply") from None
     except ValueError as error:
@@ -106,7 +109,15 @@ def to_json(value: Any, value_type: Any = None) -> str:
     return text
 
 
+def _is_untyped(value: Any, value_type: Any) -> bool:
+    """Whether the type says nothing about the parts of the value."""
+    return value_type is None or (value_type is type(value) and value_type in (dict, list))
+
+
 def _find_loss(value: Any, text: str) -> Change | None:
+    # NaN and the infinities are written as null.
+    if len(text) > _READ_BACK_CHARS_MAX and has_only_json_values(value, may_have_nan="null" in text):
+        return None
     return None if _read_plain(text) == value else find_loss(value)
 
 

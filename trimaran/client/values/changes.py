@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import marshal
 import math
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
@@ -22,6 +22,7 @@ from msgspec import Raw
 from msgspec import inspect as types
 
 from trimaran.client.sent import Duplicate, Published
+from trimaran.client.values.bulk import field_rows
 from trimaran.client.values.records import (
     extra_attributes,
     field_names,
@@ -38,6 +39,7 @@ _BINARY = (bytes, bytearray, memoryview)
 _TIMES = (datetime, time)
 _COMPARABLE = frozenset({str, int, float, bool, type(None), bytes, date, UUID})
 """Two equal values of one of these types are the same in every respect."""
+_BULK_RECORDS_MIN = 8
 EXACT = frozenset({str, int, bool, type(None)})
 """The types whose values JSON always preserves."""
 
@@ -77,7 +79,9 @@ def is_identical(sent: Any, received: Any) -> bool:
             return bool(sent == received)
         if kind is dict:
             return is_identical([*sent, *sent.values()], [*received, *received.values()])
-        return len(sent) == len(received) and all(map(is_identical, sent, received))
+        if len(sent) != len(received):
+            return False
+        return _are_identical_records(sent, received) or all(map(is_identical, sent, received))
     if (names := field_names(kind)) is None:
         return False
     if hasattr(sent, "__dict__") and len(vars(sent)) == len(names):
@@ -85,6 +89,16 @@ def is_identical(sent: Any, received: Any) -> bool:
     return not extra_attributes(sent, received) and is_identical(
         [getattr(sent, name, ...) for name in names], [getattr(received, name, ...) for name in names]
     )
+
+
+def _are_identical_records(sent: Sequence[Any], received: Sequence[Any]) -> bool:
+    """Compare many records of one class at once. Returns False for anything else."""
+    if len(sent) < _BULK_RECORDS_MIN or (rows := field_rows([*sent, *received])) is None:
+        return False
+    if hasattr(sent[0], "__dict__") and set(map(len, map(vars, sent))) != {len(rows[0])}:
+        return False
+    sent_rows = rows[: len(sent)]
+    return _has_only_built_ins(sent_rows) and sent_rows == rows[len(sent) :]
 
 
 def _has_only_built_ins(value: Any) -> bool:
