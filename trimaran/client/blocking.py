@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 from trimaran.client.background import CLIENTS, LOOP
+from trimaran.client.batch import Batch, PendingAcks
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import NotFound
@@ -188,11 +189,15 @@ class Queue(Generic[T]):
         where: Mapping[str, Any] | None = None,
         one_per_group: bool = True,
     ) -> list[Message[T]]:
-        """Receive up to `max_messages` messages. Returns an empty list if none arrives within `wait`."""
+        """Receive up to `max_messages` messages. Returns an empty list if none arrives within `wait`.
+
+        In a loop over the list, the next message starts while the ack of a `with` block is in flight. The loop ends
+        only when all those acks have completed.
+        """
         receiving = self.core.receive_batch(
             max_messages, wait=wait, lease=lease, consumer=consumer, where=where, one_per_group=one_per_group
         )
-        return [Message(message) for message in LOOP.run(receiving)]
+        return Batch(map(Message, LOOP.run(receiving)))
 
     def receive(
         self,
@@ -429,6 +434,9 @@ class Message(BaseMessage[T]):
     cancel a thread. Long-running code should check `is_lost`.
     """
 
+    _pending_acks: PendingAcks | None = None
+    """While a loop over a `Batch` is at this message, the acks that the loop has yet to wait for."""
+
     def __init__(self, core: AsyncMessage[T]) -> None:
         super().__init__(core.raw, core.queue.codec.decode)
         self.core = core
@@ -491,6 +499,9 @@ class Message(BaseMessage[T]):
 
     def _settle(self, error: BaseException | None, transaction: AsyncTransaction | None = None) -> bool:
         self._end_span(error)
+        # The cluster may refuse a result, which must then fail the message.
+        if (acks := self._pending_acks) is not None and self.result is None:
+            self.core.pending_acks = acks
         return LOOP.run(self.core.settle(error, transaction))
 
 
