@@ -1,8 +1,8 @@
 /**
  * Sends messages to queues and topics.
  *
- * To keep the order of a message group, only one request for the group is in flight at a time. The group's messages
- * that arrive meanwhile wait, and are sent together in the next request.
+ * Concurrent sends to one queue or topic share requests, of which two may be in flight. To keep the order of a message
+ * group, only one request with messages of that group is in flight at a time.
  */
 
 import { AsyncResource } from "node:async_hooks";
@@ -17,10 +17,13 @@ import { abortable } from "./waiting.js";
 import type { MessageIn, PublishedOut, SentOut } from "./wire.js";
 
 const BATCH_MAX = { messages: 256, size: 1024 * 1024 };
+/** With two requests, the next one can be sent while the previous one awaits its response. */
+const IN_FLIGHT_MAX = 2;
 
 interface Send {
   call: Call & { body: MessageIn; signal: AbortSignal };
   size: number;
+  calledAt: number;
   /**
    * The async context of the code that called `send`. The request is made later in this context, so that OpenTelemetry
    * finds the caller's span.
@@ -30,9 +33,19 @@ interface Send {
   reject: (error: unknown) => void;
 }
 
+/** The unfinished sends to one queue or topic. */
+interface Line {
+  name: string;
+  waiting: Send[];
+  inFlight: number;
+  groupsInFlight: Set<string>;
+  /** The most messages in the next batch. A refusal halves it. */
+  most: number;
+  isScheduled: boolean;
+}
+
 export class Sender {
-  /** For each message group with a request in flight, the sends that wait. The key is the path and the group. */
-  readonly #groups = new Map<string, Send[]>();
+  readonly #lines = new Map<string, Line>();
 
   constructor(private readonly nodes: Nodes) {}
 
@@ -46,58 +59,81 @@ export class Sender {
   async #send(path: string, body: MessageIn, { idempotencyKey, signal }: SendOptions, attemptTimeoutMs?: number) {
     const call = { method: "POST", path, body, idempotencyKey, signal, attemptTimeoutMs, headers: traceHeaders() };
     // An idempotency key identifies a whole request, so a send with the caller's own key is never batched.
-    if (!body.group || idempotencyKey !== undefined) return (await this.#post(call))[0];
-    const name = `${path} ${body.group}`;
-    const fields = { size: toJson(body).length, scope: new AsyncResource("trimaran") };
+    if (idempotencyKey !== undefined) return (await this.#post(call))[0];
+    // A send with a short attempt timeout must not wait behind one with a long timeout, unless its group demands that.
+    const name = body.group || attemptTimeoutMs === undefined ? path : `${path} ${attemptTimeoutMs}`;
+    const fields = { size: toJson(body).length, calledAt: performance.now(), scope: new AsyncResource("trimaran") };
     return this.nodes.track(signal, (signal) => {
-      const sent = new Promise<SentMessage | undefined>((resolve, reject) => {
-        const waiting = this.#groups.get(name);
-        const send = { ...fields, call: { ...call, signal, queuedAt: waiting && performance.now() }, resolve, reject };
-        if (waiting) waiting.push(send);
-        else void this.#drain(name, [send]);
-      });
+      const sent = new Promise<SentMessage | undefined>((resolve, reject) =>
+        this.#enqueue(name, { ...fields, call: { ...call, signal }, resolve, reject }),
+      );
       return abortable(sent, signal);
     });
   }
 
-  /**
-   * Send a message group's waiting messages in batches, until no message is left. If the cluster refuses a batch and
-   * `mayPassInParts` allows a retry, the messages are sent again in batches of half the size.
-   */
-  async #drain(name: string, waiting: Send[]): Promise<void> {
-    this.#groups.set(name, waiting);
-    for (let most = BATCH_MAX.messages; waiting.length;) {
-      const batch = this.#take(waiting, most);
-      try {
-        const sent = await this.#postBatch(batch);
-        batch.forEach((send, position) => send.resolve(sent[position]));
-        most = Math.min(2 * most, BATCH_MAX.messages);
-      } catch (error) {
-        if (batch.length > 1 && mayPassInParts(error)) {
-          waiting.unshift(...batch);
-          most = Math.ceil(batch.length / 2);
-        } else {
-          const failed = [...batch, ...takeTooLarge(waiting, batch, error)];
-          for (const send of failed) send.reject(error);
-        }
+  #enqueue(name: string, send: Send): void {
+    const line = this.#lines.get(name) ?? newLine(name);
+    this.#lines.set(name, line);
+    line.waiting.push(send);
+    if (line.isScheduled) return;
+    line.isScheduled = true;
+    // Let the caller finish its synchronous code first, so that even the first request of a burst is a batch.
+    queueMicrotask(() => {
+      line.isScheduled = false;
+      this.#startBatches(line, { haveWaited: false });
+    });
+  }
+
+  /** Start as many requests as the limit and the order of the groups allow. */
+  #startBatches(line: Line, { haveWaited }: { haveWaited: boolean }): void {
+    while (line.inFlight < IN_FLIGHT_MAX) {
+      const taken = this.#take(line);
+      if (!taken.length) break;
+      const batch = taken.filter(isWanted);
+      if (haveWaited) for (const { call, calledAt } of batch) call.queuedAt = calledAt;
+      if (batch.length) void this.#sendBatch(line, batch);
+    }
+    if (!line.inFlight && !line.isScheduled) this.#lines.delete(line.name);
+  }
+
+  /** Send one batch. If the cluster refuses it and `mayPassInParts` allows a retry, it returns to the line. */
+  async #sendBatch(line: Line, batch: Send[]): Promise<void> {
+    const groups = batch.flatMap(({ call }) => call.body.group || []);
+    for (const group of groups) line.groupsInFlight.add(group);
+    line.inFlight++;
+    try {
+      const sent = await this.#postBatch(batch);
+      batch.forEach((send, position) => send.resolve(sent[position]));
+      line.most = Math.min(2 * line.most, BATCH_MAX.messages);
+    } catch (error) {
+      if (batch.length > 1 && mayPassInParts(error)) {
+        line.waiting.unshift(...batch);
+        line.most = Math.ceil(batch.length / 2);
+      } else {
+        for (const send of [...batch, ...takeTooLarge(line.waiting, batch, error)]) send.reject(error);
       }
     }
-    this.#groups.delete(name);
+    for (const group of groups) line.groupsInFlight.delete(group);
+    line.inFlight--;
+    this.#startBatches(line, { haveWaited: true });
   }
 
   /**
-   * Remove the next batch from `waiting`, and return those sends of the batch that have not been aborted.
+   * Remove the next batch from the line. It ends before the first send whose group has a request in flight.
    *
    * A batch is retried until the retry timeout of its newest send expires, so the oldest send is retried for longer
    * than its own timeout. To limit that extra time, the sends of a batch must have been queued within
    * `attemptTimeoutMs` of each other.
    */
-  #take(waiting: Send[], most: number): Send[] {
-    const latest = (waiting[0]?.call.queuedAt ?? 0) + this.nodes.attemptTimeoutMs;
+  #take({ waiting, groupsInFlight, most }: Line): Send[] {
+    const latest = (waiting[0]?.calledAt ?? 0) + this.nodes.attemptTimeoutMs;
     let total = 0;
-    const fits = ({ size, call }: Send) => (total += size) <= BATCH_MAX.size && (call.queuedAt ?? 0) <= latest;
-    const count = Math.max(1, waiting.slice(0, most).filter(fits).length);
-    return waiting.splice(0, count).filter(isWanted);
+    const end = waiting.findIndex(({ size, calledAt, call }, position) => {
+      total += size;
+      const fits = position < most && total <= BATCH_MAX.size && calledAt <= latest;
+      return (position > 0 && !fits) || groupsInFlight.has(call.body.group ?? "");
+    });
+    return waiting.splice(0, end < 0 ? waiting.length : end);
   }
 
   async #postBatch(batch: Send[]): Promise<SentMessage[]> {
@@ -122,12 +158,16 @@ export class Sender {
   }
 }
 
+function newLine(name: string): Line {
+  return { name, waiting: [], inFlight: 0, groupsInFlight: new Set(), most: BATCH_MAX.messages, isScheduled: false };
+}
+
 const isWanted = ({ call }: Send) => !call.signal.aborted;
 
 /**
- * If `error` says that the queue is full, remove and return the waiting sends that are at least as large as the refused
- * message. The caller fails those sends at once. The queue would refuse them too, and each refusal would cost a
- * request.
+ * If `error` says that the queue is full, remove and return the waiting sends of the refused message's group that are
+ * at least as large. The caller fails those sends at once. The queue would refuse them too, and each refusal would cost
+ * a request. A send that may be a duplicate stays, because a duplicate needs no space.
  */
 function takeTooLarge(waiting: Send[], [refused]: Send[], error: unknown): Send[] {
   const isFull = error instanceof APIError && error.status === 507 && error.outcome === "not_done";
@@ -135,7 +175,8 @@ function takeTooLarge(waiting: Send[], [refused]: Send[], error: unknown): Send[
   if (!isFull || !refused?.call.path.startsWith("/v1/queues/")) return [];
   const taken: Send[] = [];
   for (const send of waiting.splice(0)) {
-    if (send.size < refused.size) waiting.push(send);
+    const { group, dedup_id, unique } = send.call.body;
+    if (send.size < refused.size || group !== refused.call.body.group || dedup_id || unique) waiting.push(send);
     else taken.push(send);
   }
   return taken;

@@ -303,7 +303,8 @@ test("clients that fail together do not retry together, and repeat the same requ
 test("sends that wait for a connection in an outage fail together", async (context) => {
   const { urls, requests } = await imitate(context, () => undefined);
   const queue = new Client({ urls, attemptTimeoutMs: 200, retryTimeoutMs: 0 }).queue("q");
-  const failures = await Promise.all([...Array(1000).keys()].map((body) => queue.send(body).catch((error) => error)));
+  const send = (body: number) => queue.send(body, { idempotencyKey: `${body}` }).catch((error) => error);
+  const failures = await Promise.all([...Array(1000).keys()].map(send));
   assert.ok(requests.length <= 64);
   assert.ok(failures.filter(({ outcome }) => outcome === "not_done").length >= 1000 - 64);
 });
@@ -435,7 +436,54 @@ test("a group's burst shares requests, leaves out an aborted send, and is awaite
     expected,
   );
   assert.deepEqual((await results).flat(), expected);
-  assert.equal(requests.length, 5);
+  assert.equal(requests.length, 4);
+});
+
+test("a burst shares requests from the first one on, two at a time unless a group forbids it", async (context) => {
+  for (const [group, expected] of [
+    [() => undefined, [256, 256]],
+    [(body: number) => `g${body}`, [256, 256]],
+    [(body: number) => `g${body % 300}`, [256, 44]],
+    [() => "g", [256]],
+  ] as const) {
+    const { urls, requests } = await imitate(context, (path) => (path === "healthz" ? [200, {}] : undefined));
+    const client = new Client({ urls });
+    const sends = Promise.allSettled(range(2000).map((body) => client.queue("q").send(body, { group: group(body) })));
+    await until(() => requests.length >= expected.length);
+    await client.request("GET", "/healthz");
+    const sizes = requests.filter(({ body }) => body).map(({ body }) => JSON.parse(body).messages?.length);
+    await client.close({ timeoutMs: 0 });
+    await sends;
+    assert.deepEqual(
+      sizes.sort((one, other) => other - one),
+      expected,
+    );
+  }
+});
+
+test("a bad message of a burst fails only its own send, and each group stays in order", async (context) => {
+  const { queue, get } = await open<string>(context, { body_bytes_max: 1024 });
+  const send = (number: number) =>
+    queue.send(number === 77 ? "x".repeat(2000) : `${number}`, {
+      group: number % 2 ? `g${Math.floor(number / 100)}` : undefined,
+      priority: number === 300 ? 99 : undefined,
+    });
+  const results = await Promise.allSettled(range(600).map(send));
+  assert.deepEqual(
+    range(600).filter((number) => results[number]?.status === "rejected"),
+    [77, 300],
+  );
+  assert.equal((await get<{ ready: number }>("")).ready, 598);
+  const ids = results.map((result) => (result.status === "fulfilled" ? result.value : 0));
+  for (const number of [0, 78, 599])
+    assert.equal((await get<{ body: string }>(`/messages/${ids[number]}`)).body, `${number}`);
+  for (const start of [0, 100, 200, 300, 400, 500]) {
+    const ofGroup = ids.slice(start, start + 100).filter((id, position) => id && position % 2);
+    assert.deepEqual(
+      ofGroup,
+      [...ofGroup].sort((one, other) => one - other),
+    );
+  }
 });
 
 test("a group's waiting sends fail together in an outage, and end with close", async (context) => {
@@ -450,7 +498,7 @@ test("a group's waiting sends fail together in an outage, and end with close", a
       ),
     );
   const failures = await burst(new Client({ urls, attemptTimeoutMs: 200, retryTimeoutMs: 0 }));
-  assert.ok(failures.slice(1).every(({ outcome }) => outcome === "not_done"));
+  assert.ok(failures.slice(256).every(({ outcome }) => outcome === "not_done"));
   assert.ok(requests.length <= 1);
   const responses: [number, unknown][] = [[201, { messages: [] }]];
   const other = await imitate(context, () => responses.pop());
@@ -458,7 +506,7 @@ test("a group's waiting sends fail together in an outage, and end with close", a
   const closed = burst(client);
   await until(() => other.requests.length === 2);
   await client.close({ timeoutMs: 0 });
-  assert.ok((await closed).slice(1).every((error) => /closed during the call/.test(error)));
+  assert.ok((await closed).slice(256).every((error) => /closed during the call/.test(error)));
 });
 
 test("a group's burst is deduplicated, and fills its queue, as single sends would", async (context) => {
@@ -473,7 +521,8 @@ test("a group's burst to a full queue fails together, except for smaller message
   const queue = new Client({ urls }).queue("q");
   const send = (body: string) => queue.send(body, { group: "g" }).catch(({ status }) => status);
   assert.deepEqual(new Set(await Promise.all([...range(300).map(() => "large"), "s"].map(send))), new Set([507]));
-  assert.equal(requests.map(({ body }) => JSON.parse(body).body).join(), "large,s");
+  assert.equal(requests.flatMap(({ body }) => JSON.parse(body).body ?? []).join(), "large,s");
+  assert.ok(requests.length <= 10);
 });
 
 test("blocking handlers keep their leases, and one that ignores its lost lease is acked", async (context) => {
@@ -499,7 +548,7 @@ test("blocking handlers keep their leases, and one that ignores its lost lease i
 test("requests share a signal and a limited number of long polls, and none waits for another", async (context) => {
   const warn = context.mock.method(process, "emitWarning", () => undefined);
   const { urls, requests } = await imitate(context, (path) => {
-    if (path === "messages") return [201, { messages: [{ message_id: 1 }] }];
+    if (path === "messages") return [201, { messages: range(150).map(() => ({ message_id: 1 })) }];
     return path.endsWith("wait_ms=0") ? [200, { state: "gone", fate: { event: "acked" }, note: "1" }] : undefined;
   });
   const [client, { signal }] = [new Client({ urls }), new AbortController()];
@@ -509,7 +558,8 @@ test("requests share a signal and a limited number of long polls, and none waits
       .queue("q")
       .request(body, { signal, timeoutMs: 600_000 })
       .then(() => replies++, String);
-  await until(() => requests.length >= 300 && replies === requests.filter(({ path }) => path.endsWith("=0")).length);
+  const polls = () => requests.filter(({ path }) => path !== "messages").length;
+  await until(() => polls() >= 150 && replies === requests.filter(({ path }) => path.endsWith("=0")).length);
   await client.close({ timeoutMs: 0 });
   assert.deepEqual([replies, warn.mock.callCount()], [150 - 128, 0]);
 });
