@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
-from trimaran.storage.limits import ACCESS_KEYS_MAX
+from trimaran.storage.limits import ACCESS_KEYS_MAX, SUBSCRIPTIONS_MAX
 from trimaran.storage.operations.authorities import Interruption
 from trimaran.storage.operations.command import distinct
 from trimaran.storage.records import KeyGrant, Schedule, Subscription
@@ -53,6 +53,7 @@ def of_subscription(subscription: Subscription) -> Flow:
     return of_route(subscription.topic, subscription.name, subscription.queue, subscription.dead_letter_queue)
 
 
+@lru_cache(maxsize=4 * SUBSCRIPTIONS_MAX)
 def of_route(topic: str, name: str, queue: str, dead_letter_queue: str) -> Flow:
     """Like `of_subscription`, from the subscription's parts."""
     resource = f"subscription:{topic}:{name}"
@@ -102,7 +103,11 @@ def find_creator(state: State, queue: str) -> Sponsor | None:
 
 def interruption_of(state: State, flow: Flow) -> Interruption | None:
     """Return why a resource is stopped, or None if it runs."""
-    authority = find_authority(state, flow.resource) or Authority()
+    return interruption_under(state, flow, find_authority(state, flow.resource) or Authority())
+
+
+def interruption_under(state: State, flow: Flow, authority: Authority) -> Interruption | None:
+    """Like `interruption_of`, for a caller that has read the resource's record."""
     sponsors = authority.sponsors
     if flow.needs and sponsors and not any(has_rights(state, each, flow.needs) for each in sponsors):
         return Interruption(
@@ -141,10 +146,14 @@ def _grants(record: bytes, *, is_copy: bool) -> tuple[KeyGrant, ...]:
 
 def permits(grants: Sequence[KeyGrant], needs: Sequence[Permit]) -> bool:
     """Whether these grants give all of `needs`."""
-    return all(
-        any(not {role, MANAGER, ADMIN}.isdisjoint(each.roles) and admits(each.queues, name, kind) for each in grants)
-        for role, name, kind in needs
-    )
+    for role, name, kind in needs:  # loops, because a publish calls this for each subscription
+        for grant in grants:
+            roles = grant.roles
+            if (role in roles or MANAGER in roles or ADMIN in roles) and admits(grant.queues, name, kind):
+                break
+        else:
+            return False
+    return True
 
 
 def lineage(state: State, key_id: str) -> Iterator[str]:

@@ -33,6 +33,9 @@ class Router:
         self._matching = matching
         self._tables: dict[int, SubscriptionTable] = {}
         """Compiled subscriptions by topic number, least recently used first."""
+        self._counted_bytes: dict[int, int] = {}
+        """The size of each of those tables that `_bytes` includes."""
+        self._bytes = 0
         self.routed: deque[tuple[GatewayRequest, Refused | None]] = deque()
         """Routed requests, each with None if it may be proposed, or with its refusal."""
 
@@ -96,11 +99,21 @@ class Router:
             table = SubscriptionTable()
         self._tables[topic.number] = table
         if table.version != topic.version:
-            yield from table.update(self._state, topic, self._matching.budget)
-            size = sum([each.bytes for each in self._tables.values()])
-            while len(self._tables) > 1 and size > TABLES_BYTES_MAX:
-                size -= self._tables.pop(next(iter(self._tables))).bytes
+            try:
+                yield from table.update(self._state, topic, self._matching.budget)
+            finally:  # an update that has timed out keeps its progress
+                self._count_bytes(topic.number)
         return table
+
+    def _count_bytes(self, number: int) -> None:
+        """Account for the growth of a topic's table, and evict tables if the cache is too large."""
+        if (table := self._tables.get(number)) is not None:
+            self._bytes += table.bytes - self._counted_bytes.get(number, 0)
+            self._counted_bytes[number] = table.bytes
+        while len(self._tables) > 1 and self._bytes > TABLES_BYTES_MAX:
+            oldest = next(iter(self._tables))
+            del self._tables[oldest]
+            self._bytes -= self._counted_bytes.pop(oldest, 0)
 
 
 def _drop_unused_form(publish: Publish, block: memoryview) -> tuple[Publish, bytes | memoryview]:

@@ -22,6 +22,8 @@ from trimaran.storage.limits import FILTER_STEPS_MAX, FILTER_TEXT_CHARACTERS_MAX
 
 _LOOKUP_STEPS_MAX = FILTER_STEPS_MAX // 4
 """Steps after which a lookup gives up, and proposes every filter."""
+_LOOKUP_STEPS_PER_FILTER = 16
+"""It gives up earlier if there are few filters, because evaluating them is then cheaper."""
 _WHOLE = FILTER_TEXT_CHARACTERS_MAX + 1
 """A prefix of this length equals a filter's string only if the whole value does."""
 _FOLD_CHARACTERS = 8
@@ -148,33 +150,39 @@ class CandidateIndex:
                 self._field(path[:depth]).members.setdefault(".".join(path[depth:]), []).append(field)
         return field
 
-    def excluded(self, fields: Fields | None) -> tuple[int, int]:
-        """Return the bitmap of the filters that cannot match a message with these fields, and the cost in steps."""
+    def excluded(self, fields: Fields | None, count: int) -> tuple[int, int]:
+        """Return the bitmap of the filters that cannot match a message with these fields, and the cost in steps.
+
+        `count` is the number of filters that the caller would otherwise evaluate.
+        """
         if fields is None or fields is TOO_COMPLEX:
             return self.filters if fields is None else 0, 1
         met = [0] * len(self._layers)
-        steps = len(met)
+        steps = 1
+        steps_max = min(_LOOKUP_STEPS_MAX, count * _LOOKUP_STEPS_PER_FILTER)
         pending: list[tuple[_Field, Any]] = [(self._root, fields)]
         while pending:
             field, value = pending.pop()
             if type(value) is dict:
                 members = field.members
                 steps += 1 + min(len(members), len(value))
-                if steps <= _LOOKUP_STEPS_MAX:
+                if steps <= steps_max:
                     for name in members.keys() & value.keys():
                         for member in members[name]:
                             pending.append((member, value[name]))
             elif type(value) is list:
                 steps += 1 + len(value)
-                if steps <= _LOOKUP_STEPS_MAX:
+                if steps <= steps_max:
                     pending += [(field, element) for element in value]
             else:
                 for layer, terms in field.layers.items():
                     found, find_steps = terms.find(value)
                     met[layer] |= found
                     steps += find_steps
-            if steps > _LOOKUP_STEPS_MAX:
-                return 0, min(steps, FILTER_STEPS_MAX)
+                    if steps > steps_max:
+                        break
+            if steps > steps_max:
+                return 0, steps_max
         excluded = 0
         for required, found in zip(self._layers, met, strict=True):
             excluded |= required & ~found

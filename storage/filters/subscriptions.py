@@ -250,9 +250,10 @@ class SubscriptionTable:
         """Return those of the slots `fitting` that may match a message, and the cost in steps."""
         steps = 0
         for index, reader in self._indexes.values():
-            if (fitting & index.filters).bit_count() > 1:  # one filter is evaluated faster than it is looked up
+            count = (fitting & index.filters).bit_count()
+            if count > 1:  # one filter is evaluated faster than it is looked up
                 steps += message.steps_to_parse(reader)
-                excluded, lookup_steps = index.excluded(message.fields(reader))
+                excluded, lookup_steps = index.excluded(message.fields(reader), count)
                 fitting &= ~excluded
                 steps += lookup_steps
         return fitting, steps

@@ -19,15 +19,12 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
-from itertools import pairwise
 from operator import attrgetter
-from typing import NamedTuple
 
 import msgspec
 
 from trimaran.storage import keys, records
-from trimaran.storage.authorities import find_authority, interruption_of, of_route
+from trimaran.storage.authorities import find_authority, interruption_under, of_route
 from trimaran.storage.levels import BALANCES_LEVEL, TOPIC_DEDUP_LEVEL
 from trimaran.storage.limits import (
     PUBLISH_COPIES_MAX,
@@ -49,6 +46,7 @@ from trimaran.storage.operations.refusals import (
 )
 from trimaran.storage.options import Options
 from trimaran.storage.records import Placed, Queue, Routed, Routes, Subscription, Topic
+from trimaran.storage.records.authorities import Authority
 from trimaran.storage.rules import dedup, topic_dedup
 from trimaran.storage.rules.batches import PLAIN, Batch, EntryBlock, ParsedBlock, Source, batches_of, read_block
 from trimaran.storage.rules.send import place
@@ -58,9 +56,11 @@ from trimaran.storage.work import topic_counts
 from trimaran.storage.work.authorities import count_missed
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
+_UNDECLARED = Authority(may_block=True)
+"""Stands for the record of a subscription that no access key has declared."""
 
-@dataclass(frozen=True, slots=True)
-class _Delivery:
+
+class _Delivery(msgspec.Struct, frozen=True):
     """The messages of a publish for one queue, as the bitmap `wanted`. If it refuses them, they go to `fallback`."""
 
     target: Target
@@ -90,7 +90,7 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
         return Refused(TARGETS_CHANGED)
     targets, optional = _running(work, topic, targets)
     missed = Counter[str]()
-    forms = _Forms(block, count if operation.enveloped else 0, {})
+    forms = _Forms(block, count if operation.enveloped else 0, batches)
     repeats, new = topic_dedup.find_repeats(work, topic, operation, batches)
     repeated = sum(1 << repeat.position for repeat in repeats)
 
@@ -102,18 +102,18 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
                 missed[each.target.subscription] += each.wanted.bit_count()
             elif not operation.skips_missing_queues:
                 return Refused(SUBSCRIBED_QUEUE_MISSING, detail=each.target.subscription, queue=each.queue)
-        if sum(delivery.wanted.bit_count() for delivery in deliveries) > PUBLISH_COPIES_MAX:
+        if sum([delivery.wanted.bit_count() for delivery in deliveries]) > PUBLISH_COPIES_MAX:
             return Refused(COPIES_LIMIT, PUBLISH_COPIES_MAX)
-        if sum(len(list(_runs(batches, delivery.wanted))) for delivery in deliveries) > PUBLISH_RUNS_MAX:
+        if sum([len(forms.runs(delivery.wanted)) for delivery in deliveries]) > PUBLISH_RUNS_MAX:
             return Refused(COPIES_LIMIT, PUBLISH_RUNS_MAX)
         for delivery in deliveries:
             queue = delivery.queue
-            placed = _place(work, topic, delivery, delivery.queue, batches, forms)
+            placed = _place(work, topic, delivery, delivery.queue, forms)
             if isinstance(placed, Refused) and operation.is_combined:
                 return placed
             if isinstance(placed, Refused) and delivery.fallback:
                 queue = delivery.fallback
-                placed = _place(work, topic, delivery, delivery.fallback, batches, forms)
+                placed = _place(work, topic, delivery, delivery.fallback, forms)
             if not isinstance(placed, Refused):
                 routed.append(Routed(delivery.target.subscription, queue, placed))
             elif delivery.target.subscription in optional:
@@ -152,12 +152,14 @@ def _running(work: UnitOfWork, topic: Topic, targets: list[Target]) -> tuple[lis
     running: list[Target] = []
     for target in targets:
         flow = of_route(topic.name, target.subscription, target.queue, target.dead_letter_queue)
-        if interruption_of(work.state, flow) is None:
+        authority = find_authority(work.state, flow.resource) or _UNDECLARED
+        if interruption_under(work.state, flow, authority) is None:
             running.append(target)
-            authority = find_authority(work.state, flow.resource)
-            if authority is not None and not authority.may_block:
+            if not authority.may_block:
                 optional.add(target.subscription)
-    return sorted(running, key=lambda target: target.subscription in optional), optional
+    if optional:
+        running.sort(key=lambda target: target.subscription in optional)
+    return running, optional
 
 
 def target_of(subscription: Subscription, wanted: list[tuple[int, int]]) -> Target:
@@ -191,26 +193,37 @@ def _is_consistent(operation: Publish) -> bool:
         sum(run.count for run in operation.runs) in (0, count)
         and len(operation.routing_keys) in (0, count)
         and len(operation.external_ids) in (0, count)
-        and all(_is_within(target, count) for target in operation.targets or [])
+        and _are_within(operation.targets or [], count)
     )
 
 
-def _is_within(target: Target, count: int) -> bool:
-    """Whether a target's runs are within the publish and do not overlap."""
-    bounds = [(first, first + length) for first, length in target.wanted]
-    return (
-        all(0 <= first < end <= count for first, end in bounds)
-        and all(end <= later for (_, end), (later, _) in pairwise(bounds))
-    )  # fmt: skip
+def _are_within(targets: list[Target], count: int) -> bool:
+    """Whether the runs of each target are within the publish and do not overlap."""
+    for target in targets:
+        end = 0
+        for first, length in target.wanted:
+            if not end <= first < first + length <= count:
+                return False
+            end = first + length
+    return True
 
 
-class _Forms(NamedTuple):
+class _Forms(msgspec.Struct, frozen=True):
     """The block of a publish. The enveloped form of each message, if any, is `envelope_offset` positions later."""
 
     block: ParsedBlock
     envelope_offset: int
-    known: dict[tuple[int, int], int]
+    batches: list[Batch]
+    known: dict[tuple[int, int], int] = {}
     """A cache for `too_large`, by limit and shift, because many queues have the same limit."""
+    known_runs: dict[int, list[Batch]] = {}
+    """A cache for `runs`, because many queues get the same messages."""
+
+    def runs(self, wanted: int) -> list[Batch]:
+        """Return the runs of messages in the bitmap `wanted`, split at the boundaries of batches."""
+        if wanted not in self.known_runs:
+            self.known_runs[wanted] = list(_runs(self.batches, wanted))
+        return self.known_runs[wanted]
 
     def shift(self, target: Target) -> int:
         """Return the position in the block at which the form that a subscription receives starts."""
@@ -240,8 +253,12 @@ def _deliveries(
     stranded: list[_Delivery] = []
     taken: dict[str, int] = {}
     for target in targets:
-        wanted = sum(((1 << count) - 1) << first for first, count in target.wanted) & ~repeated
-        queue, fallback = (_eligible_queue(work, topic, name) for name in (target.queue, target.dead_letter_queue))
+        wanted = 0
+        for first, count in target.wanted:
+            wanted |= ((1 << count) - 1) << first
+        wanted &= ~repeated
+        queue = _eligible_queue(work, topic, target.queue)
+        fallback = _eligible_queue(work, topic, target.dead_letter_queue)
         if queue is None and fallback is None and wanted and needs_queue(work, topic, target.subscription):
             stranded.append(_Delivery(target, target.queue, wanted))
         refused = wanted
@@ -264,7 +281,6 @@ def _eligible_queue(work: UnitOfWork, topic: Topic, name: str) -> Queue | None:
 
 
 def _runs(batches: list[Batch], wanted: int) -> Iterator[Batch]:
-    """Yield the runs of messages in the bitmap `wanted`, split at the boundaries of batches."""
     position = 0
     while wanted:
         skipped = (wanted & -wanted).bit_length() - 1
@@ -289,14 +305,12 @@ def _options(topic: Topic, queue: Queue, options: Options) -> Options:
     return options
 
 
-def _place(
-    work: UnitOfWork, topic: Topic, delivery: _Delivery, name: str, batches: list[Batch], forms: _Forms
-) -> list[Placed] | Refused:
+def _place(work: UnitOfWork, topic: Topic, delivery: _Delivery, name: str, forms: _Forms) -> list[Placed] | Refused:
     """Add the messages of a delivery to the queue with this name."""
     queue = work.queue(name)
     shift = forms.shift(delivery.target)
     assert queue is not None, "the queue was found earlier in this publish"
-    runs = _runs(batches, delivery.wanted)
+    runs = forms.runs(delivery.wanted)
     shifted = [Batch(run.first + shift, run.count, _options(topic, queue, run.options)) for run in runs]
     window_ms = TOPIC_DEDUP_MS if work.level < TOPIC_DEDUP_LEVEL and topic.fifo and not queue.settings.fifo else 0
     # A fifo topic has compared the ids within its own scope. A queue compares them again only if it asks to.

@@ -85,9 +85,9 @@ def all_or_nothing(work: UnitOfWork, do: Callable[[], T | Refused]) -> T | Refus
         work.state = state
         work.restore(savepoint)
         return outcome
+    work.state = state
     work.write_back()
     work.forget_decoded()  # otherwise every cached record would be written again
-    work.state = state
     return outcome
 
 

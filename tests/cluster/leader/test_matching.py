@@ -192,6 +192,17 @@ def test_matching_timeout_is_reported_as_overload(monkeypatch: pytest.MonkeyPatc
     assert ready(cluster) == 0
 
 
+def test_publish_is_routed_when_the_cache_of_subscriptions_overflows(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trimaran.cluster.leader.topic_routing.TABLES_BYTES_MAX", 1)
+    cluster, block = started(), encode_block([(b'{"k": 0}', b"")])
+    cluster.do(PutTopic("u"))
+    for number in range(60):  # enough changes for a table to be rebuilt, too
+        topic = "u" if number < 6 and number % 2 else "t"
+        cluster.do(PutSubscription(topic, "s", "q", "#", f'{{"k": [{number % 3}]}}', "body"))
+        cluster.do(Publish(topic, 1), block)
+    assert ready(cluster) == 20
+
+
 def test_publish_after_a_change_reads_only_the_changed_subscription(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, block = started(20, '{"k": [1]}'), encode_block([(b'{"k": 2}', b"")])
     spent, steps = list[int](), list[int]()
