@@ -209,6 +209,18 @@ async def dead_letters_page(bench: Bench, count: int) -> Rounds:
         yield cost
 
 
+async def search_inside(bench: Bench, queues: int, *, in_console: bool) -> Rounds:
+    """Search all queues for a text that no name and no message contains."""
+    names = await crowd(bench, queues)
+
+    async def search(on: Connection, at: int) -> None:
+        await call(on, "GET", f"/v1/search?text=anchor&queue={names[at]}")
+
+    while True:
+        work = bench.page("/console/search?text=anchor") if in_console else bench.each(queues, search, 1)
+        yield await bench.measure(1, work)
+
+
 async def send_form(bench: Bench, count: int, *, is_submitted: bool) -> Rounds:
     """Open the form, send a message with it or with the API, and load the message's page."""
     queue = await bench.queue()
