@@ -173,6 +173,8 @@ CONDITIONAL_CHANGES_LEVEL = 13
 
 AUDIT_FILES_LEVEL = 13
 """A replica that supports this level lets gateways read and copy its audit files (`cluster.client.audit_files`)."""
+BACKGROUND_WORK_LEVEL = 13
+"""`ListQueues` can list only the queues with redrives or workflows (`storage.queries.background_work`)."""
 DRY_RUNS_LEVEL = 13
 """A dry run of a publish has the options of its messages, and reports the outcome of the real rule."""
 LISTS_BY_IDS_LEVEL = 13

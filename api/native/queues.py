@@ -331,7 +331,9 @@ def _put_out(request: web.Request, name: str, settings: QueueSettings, outcome: 
 async def list_queues(request: web.Request) -> web.Response:
     """List queues by name, with settings and counts."""
     limit = integer(request, "limit", 1000, 1, 1000)
-    (outcome, _), headers = await query(request, ListQueues(request.query.get("after", ""), limit, oldest=True))
+    is_filtered = choice(request, "with_background_work", "false", "true") == "true"
+    wanted = ListQueues(request.query.get("after", ""), limit, oldest=True, with_background_work=is_filtered)
+    (outcome, _), headers = await query(request, wanted)
     too_new = _too_new(request)
     return respond(request, QueuesOut([_queue(info, too_new) for info in outcome.queues]), headers=headers)
 
@@ -433,9 +435,14 @@ _DEAD_LETTER_LIMIT = in_query(
     {"enum": [*_DEAD_LETTERS_FIT], "default": "current"},
     "Whether the dead-letter queue will have a size limit, if you are about to create or change it too.",
 )
+_BACKGROUND_WORK = in_query(
+    "with_background_work",
+    {"type": "boolean", "default": False},
+    "List only queues that have a running redrive, or a running or failed workflow (level 13).",
+)
 _DECLARES = (KEY, OWNER, CONFIRM)
 ROUTES = Section.QUEUES.routes(
-    Route("GET", "/v1/queues", list_queues, Right.LOOK, None, {200: QueuesOut}, PAGE),
+    Route("GET", "/v1/queues", list_queues, Right.LOOK, None, {200: QueuesOut}, (*PAGE, _BACKGROUND_WORK)),
     Example("/v1/queues?limit=100"),
     Route("PUT", "/v1/queues/{queue}", put_queue, Right.MANAGE, QueueSettings, put_responses(QueuePutOut), _DECLARES),
     Example("/v1/queues/refunds", {"attempts_max": 5, "dead_letter_queue": "dead", "history_ms": 3_600_000}, 201),

@@ -6,6 +6,7 @@ import msgspec
 
 from trimaran.storage.instants import Instant, Since
 from trimaran.storage.levels import (
+    BACKGROUND_WORK_LEVEL,
     LEVEL_MIN,
     LONG_SQS_SETTING_LEVEL,
     OWNERS_LEVEL,
@@ -132,6 +133,12 @@ class ListQueues(Returns["QueueList"], frozen=True, tag=33):
     """List only queues whose names match one of these patterns (`storage.roles.admits`). If empty, list all."""
     oldest: bool = False
     """Whether to compute `QueueInfo.oldest_ms`."""
+    with_background_work: bool = False
+    """Whether to list only queues that have a running redrive, or a running or failed workflow."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return BACKGROUND_WORK_LEVEL if self.with_background_work else LEVEL_MIN
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------

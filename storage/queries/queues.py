@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
@@ -31,6 +31,7 @@ from trimaran.storage.operations.queues import (
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.placement import listed
+from trimaran.storage.queries.background_work import queues_with_background_work
 from trimaran.storage.records import Queue
 from trimaran.storage.roles import split_kind
 from trimaran.storage.rules import filter_indexes
@@ -148,12 +149,20 @@ def _common_prefix(patterns: Sequence[str]) -> str:
     return shared
 
 
+def _name_records(state: State, query: ListQueues, start: str) -> Iterator[tuple[bytes, bytes]]:
+    """Return the records of the queue names that a list may include, in order, from the name `start` on."""
+    if not query.with_background_work:
+        return state.scan(keys.QUEUE_NAMES, start.encode())
+    wanted = [keys.name_key(name) for name in sorted(queues_with_background_work(state)) if name >= start]
+    return ((key, number) for key in wanted if (number := state.get(key)) is not None)
+
+
 def _list_queues(state: State, query: ListQueues) -> QueueList:
     queues: list[QueueInfo] = []
     bytes_left = LIST_BYTES_MAX
     is_wanted = listed(state, query.patterns)
     shared = _common_prefix([split_kind(pattern)[1] for pattern in query.patterns])
-    for key, number in state.scan(keys.QUEUE_NAMES, max(query.after, shared).encode()):
+    for key, number in _name_records(state, query, max(query.after, shared)):
         name = key[1:].decode()
         if not name.startswith(shared):
             break

@@ -7,8 +7,12 @@ import asyncio
 import pytest
 
 from tests.api.fake_client import Gateway
+from tests.tcp_proxy import Link
 from trimaran import AccessDenied, AsyncClient, Client, Conflict, Unavailable
 from trimaran.client import queue_watch
+from trimaran.cluster.client.reply import Reply
+from trimaran.storage.levels import BACKGROUND_WORK_LEVEL
+from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 from trimaran.tasks import PREVIOUS, App
 from trimaran.testing import InMemoryCluster
 
@@ -100,6 +104,45 @@ async def test_wait_covers_a_running_redrive(node: Gateway, client: AsyncClient,
     node.client.pass_time(120_000)
     await ack(queue)
     assert (await queue.wait_until_done(0)).succeeded
+
+
+@pytest.mark.parametrize("is_upgraded", [True, False])
+async def test_wait_finds_a_redrive_among_many_queues(node: Gateway, client: AsyncClient, monkeypatch, is_upgraded):
+    for number in range(20):
+        await client.queue(f"q{number:02}").create()
+    for name in ("q03", "q18", "q19"):
+        await fail(client.queue(name), "a", "b")
+    rate = {"messages": 1, "per_ms": 60_000, "burst": 1}
+    for name, to in (("q03", "q02"), ("q18", "q01")):
+        await client.request("POST", f"/v1/queues/{name}/redrive", {"rate": rate, "to": to})
+    await ack(client.queue("q01"))
+    for query, expected in (("", ["q03", "q18"]), ("&limit=1", ["q03"]), ("&after=q03", ["q18"])):
+        listed = await client.request("GET", f"/v1/queues?with_background_work=true{query}")
+        assert [each["queue"] for each in listed["queues"]] == expected
+    submit = node.client.submit
+
+    async def submit_below_the_level(operation, *arguments, **options):
+        if operation.level_required_by_values == BACKGROUND_WORK_LEVEL:
+            return Reply(Refused(UPGRADE_NOT_FINISHED, BACKGROUND_WORK_LEVEL), memoryview(b""))
+        return await submit(operation, *arguments, **options)
+
+    if not is_upgraded:
+        monkeypatch.setattr(node.client, "submit", submit_below_the_level)
+    await assert_unfinished(client.queue("q01"), "of q18 is running")
+    assert (await client.queue("q00").wait_until_done(0)).succeeded
+
+
+async def test_wait_makes_no_request_for_an_unrelated_queue(node: Gateway, client: AsyncClient):
+    async def count_requests():
+        async with Link(node.port) as link, AsyncClient(link.url) as counted:
+            assert (await counted.queue("q").wait_until_done(0)).succeeded
+            return len(link.requests)
+
+    await client.queue("q").create()
+    alone = await count_requests()
+    for number in range(5):
+        await (await client.queue(f"other-{number}").create()).send("x")
+    assert await count_requests() == alone
 
 
 async def test_wait_notices_a_retry_between_its_requests(client: AsyncClient, monkeypatch):

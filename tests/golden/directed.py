@@ -1150,6 +1150,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
     yield from (ListOwners(), GetKeyRights(), FindInterruptions())
     yield GetSignOuts("A" * 16)
     yield shards.ListPart(3, queues.ListQueues())
+    yield queues.ListQueues(with_background_work=True)
     yield from (ListPushTargets(), GetPushVersion(), *map(GetPushTarget, names(keys.QUEUE_NAMES)))
     yield from map(ListHttpSubscriptions, names(keys.TOPICS))
     yield from (FindStuckMessages(names(keys.QUEUE_NAMES), 2**50), FindFailingSchedules())

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
-from trimaran.client.errors import NotFound
+from trimaran.client.errors import Conflict, NotFound
 from trimaran.client.nodes import Nodes
+
+CONCURRENT_QUEUES_MAX = 16
 
 
 async def read_queue(nodes: Nodes, queue: str, resource: str = "") -> dict[str, Any]:
@@ -18,7 +21,7 @@ async def read_queue(nodes: Nodes, queue: str, resource: str = "") -> dict[str, 
 
 
 class PendingWork:
-    """The search for one queue. A redrive or a workflow can belong to any other queue, so each of them is asked."""
+    """The search for one queue. A redrive or a workflow can belong to any other queue, so those are asked too."""
 
     def __init__(self, nodes: Nodes, queue: str) -> None:
         self._nodes = nodes
@@ -33,22 +36,46 @@ class PendingWork:
 
         `letters_in` names the dead-letter queue, if that may hold dead letters of this queue.
         """
-        async for name, has_messages in self._candidates():
-            with suppress(NotFound):  # The queue or the workflow was deleted meanwhile.
-                if found := (has_messages and await self._redrive(name, letters_in)) or await self._workflow(name):
+        async for candidates in self._candidates():
+            searches = [self._find_in(name, has_messages, letters_in) for name, has_messages in candidates]
+            # Let all searches end before an error is raised, so that none continues in the background.
+            for (name, _), found in zip(
+                candidates, await asyncio.gather(*searches, return_exceptions=True), strict=True
+            ):
+                if isinstance(found, BaseException):
+                    raise found
+                if found:
                     self._last_found_in = name
                     return found
         return ""
 
-    async def _candidates(self) -> AsyncIterator[tuple[str, bool]]:
-        """Yield each queue that the access key may see, and whether it may have messages to redrive."""
-        yield self._last_found_in, True
+    async def _candidates(self) -> AsyncIterator[list[tuple[str, bool]]]:
+        """Yield the queues to search, a few at a time, and whether each may have messages to redrive."""
+        yield [(self._last_found_in, True)]
         after = ""
-        while page := (await self._nodes.request("GET", f"/v1/queues?after={quote(after)}")).document["queues"]:
-            for each in page:
-                if each["queue"] != self._last_found_in:
-                    yield each["queue"], bool(each["backlog"] or each["delayed"] or each["dead"])
+        while page := await self._list_queues(after):
+            others = [
+                (each["queue"], bool(each["backlog"] or each["delayed"] or each["dead"]))
+                for each in page
+                if each["queue"] != self._last_found_in
+            ]
+            for start in range(0, len(others), CONCURRENT_QUEUES_MAX):
+                yield others[start : start + CONCURRENT_QUEUES_MAX]
             after = page[-1]["queue"]
+
+    async def _list_queues(self, after: str) -> Any:
+        """List the visible queues that have a redrive or a workflow. Below level 13, list all visible queues."""
+        path = f"/v1/queues?after={quote(after)}"
+        try:
+            response = await self._nodes.request("GET", f"{path}&with_background_work=true")
+        except Conflict:
+            response = await self._nodes.request("GET", path)
+        return response.document["queues"]
+
+    async def _find_in(self, name: str, has_messages: bool, letters_in: str | None) -> str:
+        with suppress(NotFound):  # The queue or the workflow was deleted meanwhile.
+            return (has_messages and await self._redrive(name, letters_in)) or await self._workflow(name)
+        return ""
 
     async def _redrive(self, source: str, letters_in: str | None) -> str:
         for task in (await read_queue(self._nodes, source, "/redrive"))["tasks"]:
