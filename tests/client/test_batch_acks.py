@@ -41,7 +41,7 @@ async def test_batch_loop_shares_requests_and_ends_after_its_acks(run, last):
     await run(consume)
 
 
-async def test_batch_loop_waits_for_an_explicit_ack_a_result_and_a_block_outside_the_loop(run):
+async def test_batch_loop_waits_for_an_explicit_ack_a_transaction_and_a_block_outside_the_loop(run):
     def consume(batch, queue, link):
         with batch[-1]:
             pass
@@ -50,8 +50,8 @@ async def test_batch_loop_waits_for_an_explicit_ack_a_result_and_a_block_outside
             if message.body == 0:
                 message.ack()
             elif message.body == 1:
-                with message:
-                    message.result = "done"
+                with message.transaction():
+                    pass
             else:
                 break
             assert link.response_bytes.count(ACKED) == message.body + 2
@@ -60,6 +60,20 @@ async def test_batch_loop_waits_for_an_explicit_ack_a_result_and_a_block_outside
         assert link.response_bytes.count(ACKED) == 4
 
     await run(consume)
+
+
+async def test_batch_loop_that_is_left_open_loses_no_ack_when_the_client_closes(run, client):
+    def consume(batch, queue, link):
+        messages = iter(batch)
+        for _ in range(5):
+            with next(messages):
+                pass
+        return messages
+
+    left_open = await run(consume)
+    info = await client.queue("q").info()
+    assert (info["counts"]["acked"], info["ready"]) == (5, COUNT - 5)
+    left_open.close()
 
 
 async def test_batch_loop_reports_a_failed_ack(run, caplog):

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
+import os
 from collections.abc import Iterator
+from concurrent.futures import Future
 from typing import Protocol, TypeVar
 
 from trimaran.client.background import LOOP
 
-PendingAcks = set[asyncio.Future[bool | None]]
-
 
 class _Message(Protocol):
-    _pending_acks: PendingAcks | None
+    _pending_acks: list[Future[bool]] | None
 
 
 M = TypeVar("M", bound=_Message)
@@ -25,7 +24,8 @@ class Batch(list[M]):
     """
 
     def __iter__(self) -> Iterator[M]:
-        acks = PendingAcks()
+        acks: list[Future[bool]] = []
+        process = os.getpid()
         try:
             for position, message in enumerate(super().__iter__(), 1):
                 # Without a background thread, nothing would send the ack while the next message is processed.
@@ -35,10 +35,7 @@ class Batch(list[M]):
                 finally:
                     message._pending_acks = None
         finally:
-            if acks and LOOP.can_block and not LOOP.is_shut_down:
-                LOOP.run(_wait(acks))
-
-
-async def _wait(acks: PendingAcks) -> None:
-    if acks:
-        await asyncio.wait(acks)
+            # A forked process has no thread that would complete the acks of its parent.
+            if acks and LOOP.can_block and process == os.getpid():
+                for ack in acks:
+                    ack.result()

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from concurrent.futures import Future
 from contextlib import contextmanager
 from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 from trimaran.client.background import CLIENTS, LOOP
-from trimaran.client.batch import Batch, PendingAcks
+from trimaran.client.batch import Batch
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import NotFound
@@ -434,7 +435,7 @@ class Message(BaseMessage[T]):
     cancel a thread. Long-running code should check `is_lost`.
     """
 
-    _pending_acks: PendingAcks | None = None
+    _pending_acks: list[Future[bool]] | None = None
     """While a loop over a `Batch` is at this message, the acks that the loop has yet to wait for."""
 
     def __init__(self, core: AsyncMessage[T]) -> None:
@@ -499,9 +500,9 @@ class Message(BaseMessage[T]):
 
     def _settle(self, error: BaseException | None, transaction: AsyncTransaction | None = None) -> bool:
         self._end_span(error)
-        # The cluster may refuse a result, which must then fail the message.
-        if (acks := self._pending_acks) is not None and self.result is None:
-            self.core.pending_acks = acks
+        if error is None and transaction is None and (acks := self._pending_acks) is not None:
+            acks.append(LOOP.start(self.core.settle(None)))
+            return True
         return LOOP.run(self.core.settle(error, transaction))
 
 
