@@ -15,7 +15,7 @@ def test_python_docs_samples_run(capsys: pytest.CaptureFixture[str], monkeypatch
         monkeypatch.setenv("TRIMARAN_URL", client.url)
         program = programs("python.md").replace(NODES, client.url)
         program = program.replace(
-            "in orders.receive()", "in orders.receive_batch(2)"
+            "in orders.receive(prefetch=50)", "in orders.receive_batch(2)"
         )  # Unlike `receive`, this terminates.
         program += "\nprint(len([mail for mail in mails.peek() if 'schedule' not in mail]))\nclient.close()"
         exec(compile(program, "python.md", "exec", dont_inherit=True), {"__name__": "page"})
