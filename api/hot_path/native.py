@@ -1,7 +1,8 @@
-"""Cached routes for the native API's sends, publishes, receives and acks."""
+"""Cached routes for the native API's sends, publishes, receives, acks, nacks and extensions."""
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
@@ -28,6 +29,7 @@ from trimaran.api.http.request import (
     response_type,
 )
 from trimaran.api.native.messages import publish, receive, send, settle
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.publish import Published
 from trimaran.storage.operations.send import Sent
 
@@ -116,7 +118,29 @@ class _Receive(_Native):
         )
 
 
-class _Ack(_Native):
+class _Settle(_Native):
+    params: type[settle.AckIn | settle.NackIn | settle.ExtendIn]
+    run: Callable[[Submit, str, Any, ShardRouter], Awaitable[settle.ResultsOut]]
+
+    async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
+        params = parse(body, self.params, self._form)
+        submit = partial(submit_with, self._submitter, reservation, self._key(self.headers(values), body))
+        return encode(await self.run(submit, self._name, params, self.client), self._type)
+
+
+class _Nack(_Settle):
+    params = settle.NackIn
+    run = staticmethod(settle.nack)
+
+
+class _Extend(_Settle):
+    params = settle.ExtendIn
+    run = staticmethod(settle.extend)
+
+
+class _Ack(_Settle):
+    params = settle.AckIn
+    run = staticmethod(settle.ack)
     may_batch = True
 
     def part(self, values: list[str], body: bytes) -> AckPart | None:
@@ -125,16 +149,13 @@ class _Ack(_Native):
     def content(self, part: AckPart, result: dict[str, Missed]) -> Content:
         return encode(settle.acked(part, result), self._type)
 
-    async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
-        params = parse(body, settle.AckIn, self._form)
-        submit = partial(submit_with, self._submitter, reservation, self._key(self.headers(values), body))
-        return encode(await settle.ack(submit, self._name, params, self.client), self._type)
 
-
-KINDS: dict[object, type[_Send | _Publish | _Receive | _Ack]] = {
+KINDS: dict[object, type[_Send | _Publish | _Receive | _Nack | _Extend | _Ack]] = {
     send.send_messages: _Send,
     publish.publish_messages: _Publish,
     receive.receive_messages: _Receive,
     settle.ack_messages: _Ack,
+    settle.nack_messages: _Nack,
+    settle.extend_leases: _Extend,
 }
 """Maps each aiohttp handler that can be bypassed to the subclass of `CachedRoute` that serves its requests instead."""

@@ -42,6 +42,7 @@ from trimaran.api.gateway.receipts import receipt
 from trimaran.api.native.messages import receive
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.operations.entry import Keyed, Operation
+from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
@@ -68,7 +69,14 @@ REQUEST_BODIES: dict[str, list[object]] = {
     ],
     "receive": [{}, {"max": 9}, {"max": 0}, {"body_json": True}, {"filter": {"a": [1]}}, {"filter": 5}],
     "ack": [{"receipts": RECEIPTS[:8]}, {"receipts": [*RECEIPTS[:6:-1], RECEIPTS[-1], "-"]}, {"receipts": ["-"]}, {}],
+    "nack": [
+        {"receipts": RECEIPTS[:3], "delay_ms": 0},
+        {"receipts": ["-"]},
+        {"receipts": RECEIPTS, "give_up": True, "failed": False},
+    ],
+    "extend": [{"receipts": RECEIPTS[:8], "lease_ms": 9000}, {"receipts": ["-"], "lease_ms": 9000}, {}],
 }
+REQUEST_BODIES["publish"] = [*REQUEST_BODIES["messages"], *({"body": "a", "routing_key": key} for key in ("a.b", ".."))]
 ATTRIBUTES = {"MessageAttributes": {"n": {"DataType": "Number", "StringValue": "1"}}}
 HANDLES = [{"ReceiptHandle": each} for each in (*RECEIPTS[:4], "-")]
 ACTIONS: dict[str, list[dict[str, Any]]] = {
@@ -149,7 +157,8 @@ class Client:
         body = (msgspec.json if self._form == JSON else msgspec.msgpack).encode(rng.choice(REQUEST_BODIES[action]))
         if self._is_odd(0.1):
             body = rng.choice([b"", body[:-1], b'{"body":"a","body":"b"}'])
-        return request(f"/v1/queues/jobs/{action}", body, *headers, form=self._form)
+        path = "/v1/topics/jobs/messages" if action == "publish" else f"/v1/queues/jobs/{action}"
+        return request(path, body, *headers, form=self._form)
 
     def _signed(self, asked: bytes) -> bytes:
         rng = self._rng
@@ -198,7 +207,7 @@ class RecordingClient(FakeClient):
 
     def _apply(self, operation: Operation, block: bytes = b"") -> Reply:
         reply = super()._apply(operation, block)
-        if type(operation) is Send and operation.keys:
+        if isinstance(operation, Send | Publish) and operation.keys:
             [key] = operation.keys
             operation = Keyed(key.key, key.fingerprint, replace(operation, keys=[]), key.owner)
         elif type(operation) is Ack:
@@ -218,6 +227,8 @@ async def prepared(stack: AsyncExitStack, credentials: str) -> Gateway:
     node = await stack.enter_async_context(keyed_gateway(client=RecordingClient()))
     for name in ("jobs", "loot"):
         await ask(node, "PUT", f"/v1/queues/{name}", {})
+    await ask(node, "PUT", "/v1/topics/jobs", {})
+    await ask(node, "PUT", "/v1/topics/jobs/subscriptions/loot", {"queue": "loot"})
     if credentials != "none":
         make_key(node, ADMIN, "secret", "admin")
         make_key(node, OTHER, "secret", "manager", "jobs", "missing")
