@@ -113,7 +113,8 @@ KEYS_BYTES_SOFT_MAX = 256 * 1024 * 1024
 
 KEYS_BYTES_MAX = 2 * 1024 * 1024 * 1024
 """The total size of an access key's idempotency records at which new keys are refused. 30,000 sends a second use half
-of it within the shorter window. Only large outcomes, such as receives of a thousand messages, can reach it.
+of it within the shorter window. Only large outcomes can reach it, such as those of receives of a thousand messages, or
+of publishes to many queues.
 """
 
 QUEUES_MAX = 10_000
