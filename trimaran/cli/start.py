@@ -12,7 +12,13 @@ from contextlib import suppress
 from trimaran import __version__
 from trimaran.cluster.runtime.launcher import START_THRESHOLD
 
-SHORT_COMMANDS = frozenset({"send", "receive", "ack", "nack", "extend", "ready"})
+SHORT_COMMANDS = frozenset(
+    {
+        *("send", "receive", "ack", "nack", "extend", "find", "message", "transaction", "workflows"),
+        *("queues", "topics", "schedules", "push", "redrive", "export", "diff", "apply"),
+        *("ready", "doctor", "audit", "keys", "quotas", "producers", "consumers"),
+    }
+)
 """Short-lived commands, for which the garbage collector is set to run less often.
 
 These commands spend most of their time on imports, which create little garbage. None of these commands runs a user's
