@@ -49,7 +49,7 @@ from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route,
 from trimaran.api.push import failed_responses
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.common.task_marks import split_mark
-from trimaran.storage.block import StoredMessage, messages_in
+from trimaran.storage.block import messages_in
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, KEY_BYTES_MAX, WAIT_MS_MAX
 from trimaran.storage.operations.messages import (
     AwaitCompletion,
@@ -61,7 +61,6 @@ from trimaran.storage.operations.messages import (
     GetHistory,
     GetMessage,
     HistoryWithTraceback,
-    MessageInfo,
     MessageWithTraceback,
 )
 from trimaran.storage.operations.push.queries import GetPushTarget
@@ -72,8 +71,6 @@ from trimaran.storage.rights import Right
 from trimaran.storage.work.history import ARRIVED, EVENTS, QUEUE_EVENTS
 
 _IDS = rf"^[1-9][0-9]{{0,14}}(,[1-9][0-9]{{0,14}}){{0,{LIMIT_MAX - 1}}}$"
-_Page = tuple[list[tuple[MessageInfo, StoredMessage]], dict[str, str]]
-"""Messages with their bodies, and the headers for the response."""
 
 
 class PageOut(TypedDict):
@@ -143,49 +140,43 @@ async def list_messages(request: web.Request) -> web.Response:
     after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
     limit = integer(request, "limit", 100, 1, BATCH_MESSAGES_MAX)
     key = request.query.get("key")
-    ids = _read_ids(request)
-    if ids:
-        found, headers = await _read_page_by_ids(request, name, after, limit, ids)
-    elif key is None:
-        found, headers = await _read_page(request, Browse(name, after, limit))
-    else:
+    ids = _read_ids(request.query.get("ids"), key)
+    if key is not None:
         check_text(key, KEY_BYTES_MAX, "key")
-        found, headers = await _read_page(request, FindMessages(name, key, after, limit))
+    while True:
+        operation = _browsing(name, after, limit, ids) if key is None else FindMessages(name, key, after, limit)
+        (page, block), headers = await query(request, operation)
+        found = list(zip(page.messages, messages_in(block, len(page.messages)), strict=True))
+        # Below level 13, the query ignores `ids`. A page of other messages is skipped, because an empty one is the end.
+        found = [each for each in found if each[0].message_id in ids] if ids else found
+        if found or not page.messages:
+            break
+        after = page.messages[-1].message_id
+        request[GRANT] = request[GRANT]._replace(throttle=None)  # the request counts once towards its rate quota
     raw = wants_msgpack(request)
     bodies = [stored for _, stored in found]
     messages = [listed_message(listed, stored, raw=raw) for listed, stored in found]
     await add_tasks(request, name, messages, bodies)
-    is_large = sum(len(stored.data) for stored in bodies) > INLINE_BYTES and not raw
+    is_large = len(block) > INLINE_BYTES and not raw
     document = await encode_list("messages", messages) if is_large else {"messages": messages}
     return respond(request, document, headers=headers)
 
 
-def _read_ids(request: web.Request) -> set[int]:
-    text = request.query.get("ids")
+def _read_ids(text: str | None, key: str | None) -> set[int]:
     if text is None:
         return set()
-    if "key" in request.query:
+    if key is not None:
         raise invalid("ids", "cannot be combined with key", "Send one of them.")
     if not re.fullmatch(_IDS, text):
         raise invalid("ids", f"1 to {LIMIT_MAX} message ids are needed", "Separate them with commas: ids=3,17.")
     return set(map(int, text.split(",")))
 
 
-async def _read_page(request: web.Request, operation: Browse | FindMessages) -> _Page:
-    (page, block), headers = await query(request, operation)
-    return list(zip(page.messages, messages_in(block, len(page.messages)), strict=True)), headers
-
-
-async def _read_page_by_ids(request: web.Request, queue: str, after: int, limit: int, ids: set[int]) -> _Page:
-    """Below level 13, the query returns other messages too. An empty page means the end, so those are skipped."""
-    while True:
-        wanted = sorted(each for each in ids if each > after) or [MESSAGE_ID_MAX]
-        page, headers = await _read_page(request, Browse(queue, wanted[0] - 1, limit, wanted))
-        found = [each for each in page if each[0].message_id in ids]
-        if found or not page:
-            return found, headers
-        after = page[-1][0].message_id
-        request[GRANT] = request[GRANT]._replace(throttle=None)  # the request counts once towards its rate quota
+def _browsing(queue: str, after: int, limit: int, ids: set[int]) -> Browse:
+    if not ids:
+        return Browse(queue, after, limit)
+    wanted = sorted(each for each in ids if each > after)
+    return Browse(queue, wanted[0] - 1 if wanted else MESSAGE_ID_MAX, limit, wanted)
 
 
 def _message_id(request: web.Request) -> int:
