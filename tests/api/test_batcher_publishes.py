@@ -187,8 +187,8 @@ async def test_batch_of_publishes_fills_a_queue_as_requests_in_turn_do(protocol:
 
 
 async def test_batch_of_publishes_stays_within_the_copy_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("storage.rules.publish", "cluster.client.fan_outs"):
-        monkeypatch.setattr(f"trimaran.{module}.PUBLISH_COPIES_MAX", 18)
+    for module in ("trimaran.storage.rules.publish", "trimaran.cluster.client.fan_outs"):
+        monkeypatch.setattr(f"{module}.PUBLISH_COPIES_MAX", 18)
     async with publishing("stream") as publisher:
         for queue in "pqr":
             await publisher.subscribe(queue, {})
