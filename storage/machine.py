@@ -189,12 +189,8 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> EntryResult:
     )
 
 
-def _block_of(work: UnitOfWork, item: Item) -> EntryBlock:
-    return EntryBlock(item.block, item.offset, item.operation.sender)
-
-
 def _apply_sessionless(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
-    outcome = _dispatch(work, item.operation, _block_of(work, item))
+    outcome = _dispatch(work, item.operation, EntryBlock(item.block, item.offset, item.operation.sender))
     return outcome, encode_outcome(outcome)
 
 
@@ -219,7 +215,7 @@ def _apply_once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
     # Ownership is checked after the stored outcomes, and its refusal is stored too. So `MOVED` proves that no copy of
     # the operation has taken effect in this shard, or ever will, and the gateway may submit it to another one.
     if work.ownership is None or work.ownership.owns_all(operation.resource_names):
-        outcome = _dispatch(work, operation, _block_of(work, item))
+        outcome = _dispatch(work, operation, EntryBlock(item.block, item.offset, operation.sender))
     else:
         outcome = Refused(MOVED)
     encoded = encode_outcome(outcome)

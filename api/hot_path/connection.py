@@ -196,7 +196,8 @@ class HotConnection(Connection):
     # --- serving ------------------------------------------------------------------------------------------------------
 
     def _enter_hot_path(self, route: CachedRoute, values: list[str], body: bytes) -> None:
-        self._end_head()
+        if self._head_timer is not None:
+            self._end_head()
         self._is_hot = True
         self._request_in_progress = True
         self._route = route
@@ -309,7 +310,7 @@ class HotConnection(Connection):
             self._handler_waiter.set_result(None)
         if self.transport is None or self.transport.is_closing():
             return
-        self._next_keepalive_close_time = self._loop.time() + self.keepalive_timeout
+        self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
         if self._unread_bytes:
             self._reserve_unread(0)
         if self._pending_data:

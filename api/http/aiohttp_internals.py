@@ -16,8 +16,8 @@ from aiohttp.web_protocol import RequestHandler
 PINNED = "3.14.5"
 PRIVATE_NAMES: dict[type, str] = {
     RequestHandler: "_buffer_paused _close _current_request _force_close _handle_request _handler_waiter _loop "
-    "_messages _next_keepalive_close_time _process_keepalive _request_count _request_factory _request_in_progress "
-    "_waiter",
+    "_keepalive_timeout _messages _next_keepalive_close_time _process_keepalive _request_count _request_factory "
+    "_request_in_progress _waiter",
     web.Request: "_match_info _message _payload_writer _read_bytes",
     web.AppRunner: "_make_server",
     aiohttp.TCPConnector: "_factory",

@@ -26,6 +26,7 @@ from __future__ import annotations
 import struct
 import typing
 from collections.abc import Iterable, Iterator
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Self, get_args
 
 import msgspec
@@ -333,17 +334,19 @@ def decode_items(data: bytes | memoryview, offset: int = 0) -> Iterator[tuple[It
     Raises `ValueError` if the bytes are not valid items.
     """
     view = memoryview(data)
-    while offset < len(view):
-        if len(view) - offset < ITEM_HEADER.size:
+    end = len(view)
+    while offset < end:
+        operation_start = offset + ITEM_HEADER.size
+        if operation_start > end:
             raise ValueError("an item is truncated")
         session, seq, operation_bytes, block_bytes = ITEM_HEADER.unpack_from(view, offset)
         start = offset
-        block_start = offset + ITEM_HEADER.size + operation_bytes
+        block_start = operation_start + operation_bytes
         offset = block_start + block_bytes
-        if offset > len(view):
+        if offset > end:
             raise ValueError("an item is truncated")
         try:
-            operation = _operation_decoder.decode(view[start + ITEM_HEADER.size : block_start])
+            operation = _operation_decoder.decode(view[operation_start:block_start])
         except msgspec.MsgspecError as error:
             raise ValueError(f"an operation cannot be decoded: {error}") from error
         yield Item(session, seq, operation, view[block_start:offset], block_start), view[start:offset]
@@ -363,7 +366,7 @@ def encode_entry(at_ms: int, items: Iterable[bytes | memoryview]) -> bytes:
 def decode_entry(entry: bytes | memoryview) -> tuple[int, Iterator[Item]]:
     """Decode a log entry into its timestamp and its items. Item offsets are relative to the entry."""
     _, at_ms = ENTRY_HEADER.unpack_from(entry, 0)
-    return at_ms, (item for item, _ in decode_items(entry, ENTRY_HEADER.size))
+    return at_ms, map(itemgetter(0), decode_items(entry, ENTRY_HEADER.size))
 
 
 def encode_outcome(outcome: Outcome) -> bytes:

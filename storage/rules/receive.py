@@ -102,7 +102,9 @@ def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Ref
             return Received(operation.token, until_ms, [])
     has_backlogs = settings.delivers_immediately
     limiter = None if settings.rate is None else limiters.open_limiter(work, queue)
-    wanted = min(operation.messages_max if has_backlogs or not operation.others else 1, _allowance(queue, limiter))
+    wanted = operation.messages_max if has_backlogs or not operation.others else 1
+    if limiter is not None or settings.concurrency_max:
+        wanted = min(wanted, _allowance(queue, limiter))
     bytes_max = min(operation.bytes_max or RECEIVE_BYTES_MAX, RECEIVE_BYTES_MAX, work.receive_bytes_left)
     progress = _Progress(operation, until_ms, wanted, bytes_max, filter_index, 0 if sweep is None else sweep.end_id)
     _take_all(work, queue, progress)
@@ -134,7 +136,7 @@ def _take_all(work: UnitOfWork, queue: Queue, progress: _Progress) -> None:
         if chunk_id >= end:
             break
         chunk = work.chunk(queue, chunk_id)
-        if progress.is_outdated(chunk):
+        if progress.sweep_end_id and backlog.is_outdated(chunk):
             if sweep_steps_left <= 0:
                 if settings.fair and filter_index is None:
                     _take_regrouped(work, queue, progress)
@@ -278,9 +280,10 @@ def _ready_runs(chunk: OpenChunk, filter_index: FilterIndex | None) -> list[tupl
     if filter_index is not None:
         return list(bitmaps.ready_runs(chunk.record, filter_index.number))
     runs: list[tuple[int, int]] = []
+    is_fifo = chunk.queue.settings.fifo
     for segment in chunk.segments:
         if not segment.due_ms:
             runs.append((segment.first, segment.count))
-        elif chunk.queue.settings.fifo and segment.due_ms != records.DEAD:
+        elif is_fifo and segment.due_ms != records.DEAD:
             break  # later messages must wait for this segment
     return runs

@@ -75,7 +75,10 @@ def send(work: UnitOfWork, operation: Send, bodies: EntryBlock) -> Sent | Refuse
         counted = tuple(operation.counted)
         block = msgspec.structs.replace(block, body_bytes=counted, largest=max(counted))
     batches = batches_of(operation.runs) if operation.runs else [Batch(0, count, PLAIN)]
-    placed = place(work, queue, batches, block, None, operation.dedup_window_ms or dedup.default_window_ms(work))
+    window_ms = operation.dedup_window_ms
+    if not window_ms and (operation.runs or queue.settings.dedup_by != "id"):  # otherwise no message has a dedup id
+        window_ms = dedup.default_window_ms(work)
+    placed = place(work, queue, batches, block, None, window_ms)
     if isinstance(placed, Refused):
         return placed
     activity.touch(work, queue)

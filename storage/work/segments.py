@@ -47,15 +47,14 @@ def tally(segments: list[Segment]) -> Tally:
     for segment in segments:
         token = segment.token
         due_ms = segment.due_ms
-        count = segment.count
         if token > 0:
-            leased += count
+            leased += segment.count
         elif not due_ms:
-            ready += count
+            ready += segment.count
         elif due_ms == DEAD:
-            dead += count
+            dead += segment.count
         else:
-            delayed += count
+            delayed += segment.count
         if due_ms != last_due_ms:
             if due_ms > 0:
                 dues.add(due_ms)
