@@ -11,6 +11,7 @@ import hashlib
 import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
+from functools import lru_cache
 
 from trimaran.api.access.sealing import Sealer
 from trimaran.storage.records import SealedSigningKey, SigningKey
@@ -20,6 +21,8 @@ CERTIFICATE_PATH = re.compile(r"/SimpleNotificationService-[0-9a-f]{32}\.pem\Z")
 
 _SIGNED_FIELDS = ("Message", "MessageId", "Subject", "SubscribeURL", "Timestamp", "Token", "TopicArn", "Type")
 _KEY_BITS = 2048
+_SIGNATURES_MAX = 4096
+"""How many signatures a gateway remembers. A notification has the same one in all its queues, and in each attempt."""
 
 
 def generate_key() -> SigningKey:
@@ -58,17 +61,22 @@ class Signer:
 
     def __init__(self, key: SigningKey) -> None:
         from cryptography.hazmat.primitives import hashes, serialization
-        from cryptography.hazmat.primitives.asymmetric import padding, rsa
+        from cryptography.hazmat.primitives.asymmetric import padding, rsa, utils
 
         private_key = serialization.load_der_private_key(key.private_key, None)
         assert isinstance(private_key, rsa.RSAPrivateKey)
-        self._key = private_key
-        self._padding = padding.PKCS1v15()
-        self._hashes = {1: hashes.SHA1(), 2: hashes.SHA256()}
+        self._hashes = algorithms = {1: hashes.SHA1(), 2: hashes.SHA256()}
+
+        @lru_cache(maxsize=_SIGNATURES_MAX)
+        def sign_digest(digest: bytes, version: int) -> str:
+            signature = private_key.sign(digest, padding.PKCS1v15(), utils.Prehashed(algorithms[version]))
+            return base64.b64encode(signature).decode()
+
+        self._sign_digest = sign_digest
         self.certificate = key.certificate
         self.path = certificate_path(key.certificate)
 
     def sign(self, notification: Mapping[str, object], version: int) -> str:
         """Return the `Signature` of a notification for a `SignatureVersion`."""
         text = "".join(f"{name}\n{notification[name]}\n" for name in _SIGNED_FIELDS if name in notification)
-        return base64.b64encode(self._key.sign(text.encode(), self._padding, self._hashes[version])).decode()
+        return self._sign_digest(hashlib.new(self._hashes[version].name, text.encode()).digest(), version)
