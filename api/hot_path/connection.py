@@ -33,6 +33,8 @@ BODY_WAIT_S = 0.05
 """How long the hot path waits for the rest of a body that does not arrive with its head. Then aiohttp takes over."""
 HEADERS_MAX = 40
 """Most headers of a head that is worth caching."""
+_MAY_REPEAT = ("forwarded", "via", "x-forwarded-for")
+"""Each proxy may add a line with one of these headers. No cached route reads their values, unless they are signed."""
 _log = structlog.get_logger()
 
 
@@ -42,12 +44,15 @@ def cached_route_for(request: web.Request, prefixes: list[str]) -> CachedRoute |
     kind: type[CachedRoute] | None = native.KINDS.get(request.match_info.handler) if target is None else sqs.SqsRoute
     if request.get(ACTION) in sns.ACTIONS:
         kind = sns.SnsRoute
-    names = {name.lower() for name in request.headers}
+    signed = request.headers.get("Authorization", "").lower().partition("signedheaders=")[2]
+    names = [name.lower() for name, _ in request.headers.items()]
+    unique = [name for name in names if name not in _MAY_REPEAT or name in signed]
     if kind is None or (target and target not in sqs.TARGETS) or GRANT not in request or "?" in request.raw_path:
         return None
+    if request[GRANT].access_index is None or len(names) > HEADERS_MAX or len(set(unique)) < len(unique):
+        return None
     try:
-        is_reusable = request[GRANT].access_index is not None and len(request.headers) == len(names) <= HEADERS_MAX
-        return kind(request, prefixes) if is_reusable else None
+        return kind(request, prefixes)
     except ValueError:
         return None
 

@@ -191,6 +191,18 @@ async def test_hot_path_does_not_cache_a_head_with_a_repeated_header_or_an_event
     assert [await served(node, SEND(header)) for _ in range(2)] == [(201, "usual")] * 2
 
 
+async def test_hot_path_takes_repeated_proxy_headers_unless_they_are_signed(locked: Gateway) -> None:
+    def hops(number: int) -> list[str]:
+        return [f"X-Forwarded-For: 10.0.0.{number}", "X-Forwarded-For: 10.0.1.1", "Via: 1.1 a", "Via: 1.1 b"]
+
+    for asked in (SEND(f"Authorization: {basic(OTHER, 'secret')}"), signed(SEND())):
+        paths = [await served(locked, with_headers(asked, *hops(number))) for number in range(2)]
+        assert paths == [(201, "usual"), (201, "hot")]
+    asked = signed(SEND(*hops(1)))
+    assert [await served(locked, asked) for _ in range(2)] == [(201, "usual")] * 2
+    assert (await served(locked, asked.replace(b"1.1 b", b"1.1 c")))[0] == 401
+
+
 # --- signatures -------------------------------------------------------------------------------------------------------
 
 
