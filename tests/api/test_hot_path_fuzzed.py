@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -236,6 +237,11 @@ async def prepared(stack: AsyncExitStack, credentials: str) -> Gateway:
     return node
 
 
+async def without_thread(function: Callable[..., Any], *arguments: Any) -> Any:
+    """Replace `asyncio.to_thread`, which encodes large responses. `idle` does not wait for threads."""
+    return function(*arguments)
+
+
 async def exchange(wire: Wire, pieces: list[bytes]) -> tuple[list[bytes], bool]:
     await wire.say(pieces)
     if wire.protocol._body_timer is not None:
@@ -262,6 +268,7 @@ async def test_hot_path_never_disagrees_with_the_parser(
     for module in (receive, sqs_receive):
         monkeypatch.setattr(module, "new_token", lambda: TOKEN)
     monkeypatch.setattr(sqs_receive, "time", SimpleNamespace(time=NOW.timestamp))
+    monkeypatch.setattr(asyncio, "to_thread", without_thread)
     async with AsyncExitStack() as stack:
         hot = await prepared(stack, credentials)
         monkeypatch.setattr(app, "cached_route_for", lambda *_: None)
