@@ -24,7 +24,7 @@ CELERY_LOADS = (
         "Celery tasks run by one worker",
         "receive",
         PROCESSES,
-        filled_with=3000,
+        filled_with=5000,
         is_key=True,
         inequality=f"RabbitMQ confirms no acks; {_ONE_DISK}",
     ),

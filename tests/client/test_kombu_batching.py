@@ -1,5 +1,6 @@
 """Batched acks in the kombu transport: the late acks of a Celery worker, and those of `rpc://` results."""
 
+import asyncio
 import signal
 import subprocess
 import sys
@@ -28,16 +29,20 @@ def long_wait(monkeypatch):
     monkeypatch.setattr("trimaran.kombu.ACK_WAIT_S", 3600)
 
 
-def run_tasks(scenario, count, *, acks_late=True, pool="prefork", multiplier=4, group=None):
-    """Send tasks one at a time, and ack each as a worker with these settings would."""
+def finish(message, *, acks_late=True, pool="prefork", multiplier=4, prefetch=2):
+    """Ack a task as a worker with these settings would."""
     patch_celery_worker()
-    worker = Mock(pool=Mock(get_implementation(pool)), prefetch_multiplier=multiplier)
+    worker = Mock(pool=Mock(get_implementation(pool)), prefetch_multiplier=multiplier, initial_prefetch_count=prefetch)
+    task_received.send(worker, request=SimpleNamespace(message=message, task=SimpleNamespace(acks_late=acks_late)))
+    message.ack()
+
+
+def run_tasks(scenario, count, *, group=None, **worker):
+    """Send tasks one at a time, and finish each."""
     envelope = '{"body": "", "properties": {"delivery_info": {}}}'
     for _ in range(count):
         scenario.client.queue("q", str).send(envelope, **({"group": group} if group else {}))
-        message = scenario.next()
-        task_received.send(worker, request=SimpleNamespace(message=message, task=SimpleNamespace(acks_late=acks_late)))
-        message.ack()
+        finish(scenario.next(), **worker)
 
 
 def wait_for_unacked(scenario, count):
@@ -45,30 +50,104 @@ def wait_for_unacked(scenario, count):
 
 
 def test_late_acks_after_the_first_free_their_prefetch_and_share_a_request(scenario, monkeypatch):
-    async def end_wait():
-        scenario.connection.default_channel._ack_timer.cancel()
-
     queue = scenario.connection.transport.cluster.queue("q", str).core
     monkeypatch.setattr(queue, "post", Mock(wraps=queue.post))
     scenario.consumer("q", prefetch=2).consume()
     run_tasks(scenario, 6)
     wait_for_unacked(scenario, 5)
-    LOOP.run(end_wait())
+    LOOP.run(scenario.connection.default_channel._delayed_acks.flush())
     wait_for_unacked(scenario, 0)
     assert [len(call.args[1]["receipts"]) for call in queue.post.call_args_list if call.args[0] == "ack"] == [1, 5]
 
 
-def test_late_acks_are_sent_when_the_connection_closes(scenario):
+class Windows:
+    """Stands in for the clock of the read-ahead. A window lasts until the test ends it."""
+
+    def __init__(self, monkeypatch):
+        self.monkeypatch = monkeypatch
+        self.waiting = []
+
+    async def sleep(self, _):
+        self.waiting.append(asyncio.Event())
+        await self.waiting[-1].wait()
+
+    def end(self, *, was_idle):
+        async def end():
+            self.monkeypatch.setattr("trimaran.adapters.kombu_prefetch.WINDOW_S", 0 if was_idle else 3600)
+            self.waiting.pop().set()
+
+        eventually_blocking(lambda: self.waiting, timeout_s=TIMEOUT_S)
+        LOOP.run(end())
+
+
+@pytest.fixture
+def windows(monkeypatch):
+    monkeypatch.setattr("trimaran.adapters.kombu_prefetch.asyncio", windows := Windows(monkeypatch))
+    return windows
+
+
+def work_through(scenario, count, **worker):
+    """Finish the first tasks of a backlog, as a worker with a prefetch of 4 would, and take the next four."""
+    scenario.send("q", *range(60))
+    scenario.consumer("q", prefetch=4).consume()
+    for number in range(count):
+        wait_for_delivered(scenario, number + 1)
+        finish(scenario.received[number], prefetch=4, **worker)
+    LOOP.run(scenario.connection.default_channel._delayed_acks.flush())
+    wait_for_delivered(scenario, count + 4)
+
+
+def wait_for_delivered(scenario, count):
+    while len(scenario.received) < count:
+        scenario.connection.drain_events(timeout=TIMEOUT_S)
+
+
+def wait_for_ready(scenario, count):
+    eventually_blocking(lambda: scenario.states("q").count("ready") == count, timeout_s=TIMEOUT_S)
+
+
+def test_worker_reads_ahead_while_its_tasks_are_short_and_returns_the_rest_when_they_are_not(scenario, windows):
+    work_through(scenario, 20)
+    wait_for_ready(scenario, 36)
+    windows.end(was_idle=False)
+    eventually_blocking(lambda: scenario.states("q").count("ready") < 30, timeout_s=TIMEOUT_S)
+    with pytest.raises(TimeoutError):  # The worker itself still gets only its prefetch.
+        scenario.connection.drain_events(timeout=0)
+    scenario.received[20].reject()
+    assert scenario.next().payload == 24
+    windows.end(was_idle=True)
+    wait_for_ready(scenario, 35)
+    returned = scenario.client.queue("q", str).receive_batch(35, wait=0)
+    assert {message.attempt for message in returned} == {1}
+
+
+@pytest.mark.parametrize("worker", [{"multiplier": 1}, {"acks_late": False}, {"pool": "threads"}], ids=str)
+def test_worker_does_not_read_ahead_if_its_acks_do_not_wait(scenario, windows, worker):
+    work_through(scenario, 20, **worker)
+    wait_for_ready(scenario, 36)
+    assert not windows.waiting
+
+
+def test_late_acks_are_not_undone_by_a_recover(scenario):
+    with scenario.consumer("q") as consumer:
+        run_tasks(scenario, 4, prefetch=100)
+        consumer.recover(requeue=True)
+        wait_for_unacked(scenario, 0)
+
+
+@pytest.mark.parametrize("prefetch", [2, 100])
+def test_late_acks_are_sent_when_the_connection_closes(scenario, prefetch):
     scenario.consumer("q").consume()
-    run_tasks(scenario, 3)
+    run_tasks(scenario, 4, prefetch=prefetch)
     scenario.connection.release()
     assert scenario.states("q") == []
 
 
-def test_late_acks_are_sent_when_their_wait_ends(scenario, monkeypatch):
+@pytest.mark.parametrize("prefetch", [2, 100])
+def test_late_acks_are_sent_when_their_wait_ends(scenario, monkeypatch, prefetch):
     monkeypatch.setattr("trimaran.kombu.ACK_WAIT_S", 0.2)
     with scenario.consumer("q"):
-        run_tasks(scenario, 3)
+        run_tasks(scenario, 4, prefetch=prefetch)
         wait_for_unacked(scenario, 0)
 
 

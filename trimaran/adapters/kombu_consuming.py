@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
@@ -15,12 +14,16 @@ from kombu.utils.json import loads
 
 from trimaran import AsyncMessage, NotFound, TrimaranError
 from trimaran.adapters.amqp_arguments import refuse_arguments
+from trimaran.adapters.intake import GROWTH_MAX
+from trimaran.adapters.kombu_delayed_acks import DelayedAcks
 from trimaran.adapters.kombu_envelopes import COMPRESSED, PART_OF, due_time, task_fields
+from trimaran.adapters.kombu_prefetch import PrefetchLimit
 from trimaran.adapters.kombu_presence import AUTO_DELETE, FETCHER_SUFFIX, LIFETIME_TAG
 from trimaran.adapters.kombu_replies import has_consumer, register_consumer
 from trimaran.adapters.kombu_topology import Topology
 from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.background import LOOP
+from trimaran.client.batcher import BATCH_ITEMS_MAX
 from trimaran.client.names import sanitize_name
 from trimaran.client.prefetcher import Prefetcher
 from trimaran.client.workers import new_worker_name
@@ -53,7 +56,10 @@ class ConsumingChannel(Topology):
     def __init__(self, connection: Any, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
         self._notify = connection.notify
-        self._prefetcher = Prefetcher(self._on_fetched, name=new_worker_name() + FETCHER_SUFFIX)
+        self._prefetcher = Prefetcher(self._on_fetched, name=new_worker_name() + FETCHER_SUFFIX, growth_max=GROWTH_MAX)
+        self._limit = PrefetchLimit(self._prefetcher, lambda: self._notify(None))
+        self.worker_prefetch = 0
+        """Internal: a Celery worker's prefetch limit, without the tasks that wait for an ETA or a rate limit."""
         self._parts: dict[str, str] = {}
         """The text received so far of each reply to a Celery control command that was split into several messages.
 
@@ -75,8 +81,7 @@ class ConsumingChannel(Topology):
 
         Two kinds of message qualify: Celery tasks with `acks_late`, and the results of Celery's `rpc://` backend.
         """
-        self._ack_timer: Future[None] | None = None
-        """The timer that all delayed acks wait for. If the timer is cancelled, those acks are sent at once."""
+        self._delayed_acks = DelayedAcks(self._prefetcher, self._ack_deferrable)
         self._acked_s = float("-inf")
         self._settings_checked_s = float("-inf")
 
@@ -97,7 +102,7 @@ class ConsumingChannel(Topology):
         """Limit the number of unsettled messages on this channel to `prefetch_count`."""
         refuse_arguments("prefetch", {"prefetch_size": prefetch_size} if prefetch_size else None)
         super().basic_qos(prefetch_size, prefetch_count, apply_global)
-        LOOP.run(self._prefetcher.resume(prefetch_count))
+        LOOP.run(self._limit.change(prefetch_count))
 
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **options: Any
@@ -138,6 +143,7 @@ class ConsumingChannel(Topology):
         if isinstance(error, NotFound):
             LOOP.start(self._restore())
         else:
+            self._limit.on_fetched()
             self._notify(error)
 
     async def _restore(self) -> None:
@@ -160,10 +166,11 @@ class ConsumingChannel(Topology):
         del self._callbacks_by_tag[consumer_tag]
         self._callbacks |= {self._queue(each[0]).name: each for each in self._callbacks_by_tag.values()}
         self.deferrable.clear()
+        LOOP.run(self._delayed_acks.flush())
         LOOP.run(self._prefetcher.remove_queue(self._queue(queue).core))
         self._parts.clear()
-        for timer in filter(None, (self._ack_timer, self._keep_alives.pop(consumer_tag, None))):
-            timer.cancel()
+        if (keep_alive := self._keep_alives.pop(consumer_tag, None)) is not None:
+            keep_alive.cancel()
         if any(channel.is_consuming(queue) for channel in list(self.connection.channels)):
             return
         if queue in self._temporary:
@@ -190,11 +197,14 @@ class ConsumingChannel(Topology):
         """Pass the prefetched messages to their callbacks, and return how many there were."""
         count = 0
         for receipt in list(self._prefetcher.fetched):
+            if self._limit.is_reached:
+                break
             message = self._prefetcher.take_by_receipt(receipt)
             if message is None:
                 # The message's lease was lost, or an earlier callback in this loop cancelled the message's consumer.
                 LOOP.start(self._prefetcher.resume())
                 continue
+            self._limit.hold(receipt)
             body = self._join_parts(message)
             if body is None:
                 self.basic_ack(receipt)
@@ -205,7 +215,7 @@ class ConsumingChannel(Topology):
                 self.deferrable.add(receipt)
             if (converted := self._to_kombu(message, body, no_ack)) is not None:
                 callback(converted)
-        if count:
+        if count and self._prefetcher.capacity > len(self._prefetcher.fetched):
             LOOP.start(self._prefetcher.resume())
         return count
 
@@ -284,29 +294,41 @@ class ConsumingChannel(Topology):
         if multiple and delivery_tag in (delivered := list(self._prefetcher.unsettled)):
             receipts = delivered[: delivered.index(delivery_tag) + 1]
         for receipt in receipts:
-            self._settle(receipt, self._ack_with_others if receipt in self.deferrable else AsyncMessage.ack)
+            if receipt in self.deferrable and (message := self._prefetcher.unsettled.get(receipt)) is not None:
+                self._ack_with_others(message)
+            else:
+                self._settle(receipt, AsyncMessage.ack)
 
-    async def _ack_with_others(self, message: AsyncMessage[str]) -> None:
+    def _ack_with_others(self, message: AsyncMessage[str]) -> None:
         """Ack a message. If acks come in quick succession, delay this ack so that one request carries several acks.
 
         The ack is never delayed if the queue has a setting, such as `fifo`, with which an unacked message can block
         other messages.
         """
         queue, *_ = self._callbacks[message.queue.name]
-        is_limited = queue not in self._infos or any(map(self._infos[queue]["settings"].get, LIMITS_ON_UNACKED))
+        info = self._infos.get(queue)
+        is_limited = info is None or any(map(info["settings"].get, LIMITS_ON_UNACKED))
         previous_s = self._acked_s
         self._acked_s = time.monotonic()
         wait_s = self.connection.ack_wait_s
         if queue == self._reply_queue:
             wait_s *= RESULT_ACK_FACTOR
-        if self._acked_s - previous_s < wait_s and not is_limited:
-            if self._acked_s - self._settings_checked_s > SETTINGS_CHECK_INTERVAL_S:
-                self._settings_checked_s = self._acked_s
-                LOOP.start(self._refresh(queue))
-            if self._ack_timer is None or self._ack_timer.done():
-                self._ack_timer = LOOP.start(asyncio.sleep(wait_s))
-            await asyncio.wait({asyncio.wrap_future(self._ack_timer)})
-        if queue == self._reply_queue and self._exiting.is_set():
+        if self._acked_s - previous_s >= wait_s or is_limited:
+            self._settle(message.receipt, self._ack_deferrable)
+            return
+        if self._acked_s - self._settings_checked_s > SETTINGS_CHECK_INTERVAL_S:
+            self._settings_checked_s = self._acked_s
+            LOOP.start(self._refresh(queue))
+        self.deferrable.discard(message.receipt)
+        self._limit.free(message.receipt)
+        if self.worker_prefetch:
+            self._limit.count_short_task()
+        # The other half of the prefetch has a task for each of the worker's processes.
+        half = (self.worker_prefetch + self._limit.read_ahead) // 2
+        self._delayed_acks.add(message.receipt, wait_s, half if self._prefetcher.prefetch else BATCH_ITEMS_MAX)
+
+    async def _ack_deferrable(self, message: AsyncMessage[str]) -> None:
+        if self._exiting.is_set() and self._callbacks[message.queue.name][0] == self._reply_queue:
             return  # The ack is unnecessary, because the exiting process is about to delete this queue.
         with suppress(NotFound):
             await message.ack()
@@ -337,11 +359,13 @@ class ConsumingChannel(Topology):
 
     def basic_recover(self, requeue: bool = False) -> None:
         """Release all unsettled messages."""
+        LOOP.run(self._delayed_acks.flush())
         for receipt in list(self._prefetcher.unsettled):
             self._settle(receipt, AsyncMessage.release).result()
 
     def _settle(self, receipt: str, action: Callable[[AsyncMessage[str]], Awaitable[None]]) -> Any:
         self.deferrable.discard(receipt)
+        self._limit.free(receipt)
         return LOOP.start(self._prefetcher.settle(receipt, action))
 
 

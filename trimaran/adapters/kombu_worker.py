@@ -27,7 +27,8 @@ def patch_celery_worker() -> None:
 
     - When a task fails, its traceback is attached to its message. If the message is then rejected, the cluster stores
       the traceback.
-    - The ack of a task with `acks_late` may be delayed, so that one request carries several acks.
+    - The ack of a task with `acks_late` may be delayed, so that one request carries several acks. If such tasks are
+      short, the channel also reads ahead.
     - Revoking a delayed task deletes the task's message.
     - A starting worker asks the other workers which tasks are revoked. Celery calls this step "mingle", and normally
       enables it only for the transports that Celery knows.
@@ -48,7 +49,9 @@ def patch_celery_worker() -> None:
         # process. There, the next task could block or kill this process before the delayed ack is sent.
         if request.task.acks_late and isinstance(sender.pool, TaskPool) and sender.prefetch_multiplier != 1:
             with suppress(AttributeError):
-                request.message.channel.deferrable.add(request.message.delivery_tag)
+                channel = request.message.channel
+                channel.deferrable.add(request.message.delivery_tag)
+                channel.worker_prefetch = sender.initial_prefetch_count
 
     warn_if_too_old(celery)
     task_received.connect(on_received, weak=False)

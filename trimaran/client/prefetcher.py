@@ -51,11 +51,11 @@ class Prefetcher:
     example by recreating a deleted queue, and then calls `resume`.
 
     Threads:
-        All coroutines, and the callbacks `notify` and `can_stop`, run on the client's event loop. `track`, `forget` and
-        `record_completion` must be called on that loop. The task worker and taskiq do everything on that loop.
+        All coroutines, and the callbacks `notify` and `can_stop`, run on the client's event loop. `track` and `forget`
+        must be called on that loop. The task worker and taskiq do everything on that loop.
 
-        kombu and dramatiq consume messages on a separate thread. That thread may call `take_next`, `take_by_receipt`
-        and `is_waiting_for`. It may also assign `ranks`, and read `fetched` and `unsettled`.
+        kombu and dramatiq consume messages on a separate thread. That thread may call `take_next`, `take_by_receipt`,
+        `record_completion` and `is_waiting_for`. It may also assign `ranks`, and read `fetched` and `unsettled`.
 
         No lock protects the buffer. `dict.pop` is atomic, so only one thread can succeed in removing a message, and
         that thread then owns the message. Copy `fetched` or `unsettled` before you iterate over it.
