@@ -298,10 +298,10 @@ class _Meter:
         """Charge completed steps, and return whether the budget is spent. Raises `MatchingTooLongError`."""
         self._budget.spend(steps)
         self._steps += steps
-        if self._steps < self._next_check:
-            return False
         if self._steps > PUBLISH_STEPS_MAX:
             raise MatchingTooLongError
+        if self._steps < self._next_check:
+            return False
         self._next_check = self._steps + _BUDGET_CHECK_STEPS
         return self._budget.is_spent
 

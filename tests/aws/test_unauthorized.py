@@ -131,7 +131,7 @@ async def test_form_is_not_parsed_before_authentication(node: Gateway, monkeypat
     large = "Action=SendMessage&QueueUrl=jobs&MessageBody=" + "%41" * (FORM_BYTES_MAX // 3)
     await assert_rejected(node, "POST", "/", "MissingAuthenticationToken", data=large, headers=IN_FORM)
     read: list[str] = []
-    monkeypatch.setattr("trimaran.api.aws.query.parse_qsl", lambda text, **_: read.append(text) or [])
+    monkeypatch.setattr("trimaran.api.aws.query.parse_form", lambda text, *_, **__: read.append(text) or [])
     await assert_rejected(node, "POST", "/", "MissingAuthenticationToken", data="Action=X", headers=IN_FORM)
     assert not read
 

@@ -115,13 +115,13 @@ async def test_burst_without_a_stream_delays_no_lease_extension_and_waits_for_no
         polling.exception()
 
 
-async def test_burst_does_not_spend_its_retry_timeout_on_waiting_for_a_connection(clock):
+async def test_burst_does_not_spend_its_retry_timeout_on_waiting_for_a_connection(clock, monkeypatch):
+    monkeypatch.setattr(nodes, "BACKOFF_S", 0)  # the failed send waits in line before the next one arrives
     async with held_node() as held, AsyncClient(held.url, stream=False, retry_timeout=5) as client:
         sending = burst(client.queue("q"))
         await eventually(lambda: len(held.paths) == CONNECTIONS_MAX, "the connections are busy")
         held.answer(503, 1)
         await eventually(lambda: len(held.paths) == CONNECTIONS_MAX + 1, "the next send has its turn")
-        await asyncio.sleep(nodes.BACKOFF_S)
         clock.now_s += 100
         held.answer(200, BURST - 1)
         held.answer(503, 1)
