@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import islice
 from typing import Literal
 
 from benchmarks.uses.bench import CONNECTIONS, Bench, Rounds
@@ -45,12 +46,9 @@ async def blocking_loop(bench: Bench, count: int) -> Rounds:
 
     def drain() -> None:
         with Client(bench.url) as client:
-            queue = client.queue(name)
-            left = count
-            while left:
-                for message in queue.receive_batch(100):
-                    with message:
-                        left -= 1
+            for message in islice(client.queue(name).receive(prefetch=50), count):
+                with message:
+                    pass
 
     while True:
         await bench.fill(name, count, MESSAGE)

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from concurrent.futures import Future
 from contextlib import contextmanager
 from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 from trimaran.client.background import CLIENTS, LOOP
-from trimaran.client.batch import Batch
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import NotFound
@@ -190,15 +188,11 @@ class Queue(Generic[T]):
         where: Mapping[str, Any] | None = None,
         one_per_group: bool = True,
     ) -> list[Message[T]]:
-        """Receive up to `max_messages` messages. Returns an empty list if none arrives within `wait`.
-
-        In a loop over the list, the next message starts while the ack of a `with` block is in flight. The loop ends
-        only when all those acks have completed.
-        """
+        """Receive up to `max_messages` messages. Returns an empty list if none arrives within `wait`."""
         receiving = self.core.receive_batch(
             max_messages, wait=wait, lease=lease, consumer=consumer, where=where, one_per_group=one_per_group
         )
-        return Batch(map(Message, LOOP.run(receiving)))
+        return [Message(message) for message in LOOP.run(receiving)]
 
     def receive(
         self,
@@ -435,9 +429,6 @@ class Message(BaseMessage[T]):
     cancel a thread. Long-running code should check `is_lost`.
     """
 
-    _pending_acks: list[Future[bool]] | None = None
-    """While a loop over a `Batch` is at this message, the acks that the loop has yet to wait for."""
-
     def __init__(self, core: AsyncMessage[T]) -> None:
         super().__init__(core.raw, core.queue.codec.decode)
         self.core = core
@@ -500,9 +491,6 @@ class Message(BaseMessage[T]):
 
     def _settle(self, error: BaseException | None, transaction: AsyncTransaction | None = None) -> bool:
         self._end_span(error)
-        if error is None and transaction is None and (acks := self._pending_acks) is not None:
-            acks.append(LOOP.start(self.core.settle(None)))
-            return True
         return LOOP.run(self.core.settle(error, transaction))
 
 
