@@ -177,8 +177,8 @@ BACKGROUND_WORK_LEVEL = 13
 """`ListQueues` can list only the queues with redrives or workflows (`storage.queries.background_work`)."""
 DRY_RUNS_LEVEL = 13
 """A dry run of a publish has the options of its messages, and reports the outcome of the real rule."""
-LISTS_BY_IDS_LEVEL = 13
-"""`Browse` can select messages by their ids."""
+FULL_LISTINGS_LEVEL = 13
+"""`BrowseByState` can return the messages' bodies."""
 COMBINED_PUBLISHES_LEVEL = 13
 """A publish can carry several requests with their keys, and the labels that it assumes (`storage.rules.publish`)."""
 

@@ -581,6 +581,7 @@ class SummaryOut(TypedDict):
     excerpt: NotRequired[str]
     last_error: NotRequired[str]
     dead: NotRequired[DeadSummaryOut]
+    message: NotRequired[ListedOut]
 
 
 class BrowseOut(TypedDict):

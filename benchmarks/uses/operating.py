@@ -102,9 +102,9 @@ async def list_messages(bench: Bench, count: int, state: State, *flags: str) -> 
         yield await bench.measure(count, work())
 
 
-async def scan(bench: Bench, count: int) -> Rounds:
+async def scan(bench: Bench, count: int, state: State = "ready") -> Rounds:
     """Read all messages of a queue, page by page."""
-    queue = await backlog(bench, count, "ready")
+    queue = await backlog(bench, count, state)
 
     async def work() -> None:
         after = 0

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Self
-
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import CONDITIONAL_CHANGES_LEVEL, LEVEL_MIN, LISTS_BY_IDS_LEVEL, SENDERS_LEVEL
+from trimaran.storage.levels import CONDITIONAL_CHANGES_LEVEL, LEVEL_MIN, SENDERS_LEVEL
 from trimaran.storage.limits import (
     HOLD_MS_MAX,
     ID_END,
@@ -86,15 +84,6 @@ class Browse(Returns["MessageList"], frozen=True, tag=34):
     after: int
     """Only ids above this one."""
     limit: int
-    ids: list[int] = []
-    """If not empty, only these ids, which are ascending. Lower levels ignore them, and list the other messages too."""
-
-    @property
-    def level_required_by_values(self) -> int:
-        return LISTS_BY_IDS_LEVEL if self.ids else LEVEL_MIN
-
-    def without_optional_values(self) -> Self:
-        return msgspec.structs.replace(self, ids=[]) if self.ids else self
 
 
 class GetMessage(Returns["MessageList"], frozen=True, tag=35):

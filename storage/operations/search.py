@@ -7,7 +7,7 @@ from typing import ClassVar, Literal, Self
 import msgspec
 
 from trimaran.storage.instants import Instant, Since
-from trimaran.storage.levels import BULK_CHANGES_LEVEL, LEVEL_MIN
+from trimaran.storage.levels import BULK_CHANGES_LEVEL, FULL_LISTINGS_LEVEL, LEVEL_MIN
 from trimaran.storage.operations.command import Returns, distinct
 from trimaran.storage.operations.messages import MessageInfo
 from trimaran.storage.operations.settle import Claim
@@ -97,13 +97,20 @@ class BrowseByState(Returns["Browsed"], frozen=True, tag=130):
     """True selects the messages that wait for a retry, and False selects all others. None does not filter."""
     as_of_ms: int | None = None
     """Only messages that have been in their present state since this cluster time."""
+    with_bodies: bool = False
+    """Return the listed messages as the reply's block, and no excerpts. Lower levels return an empty block."""
 
     @property
     def level_required_by_values(self) -> int:
-        return LEVEL_MIN if self.as_of_ms is None else BULK_CHANGES_LEVEL
+        return max(
+            LEVEL_MIN if self.as_of_ms is None else BULK_CHANGES_LEVEL,
+            FULL_LISTINGS_LEVEL if self.with_bodies else LEVEL_MIN,
+        )
 
     def without_optional_values(self) -> Self:
-        return self if self.as_of_ms is None else msgspec.structs.replace(self, as_of_ms=None)
+        if self.level_required_by_values == LEVEL_MIN:
+            return self
+        return msgspec.structs.replace(self, as_of_ms=None, with_bodies=False)
 
 
 class SummarizeMessages(Returns["Browsed"], frozen=True, tag=230):

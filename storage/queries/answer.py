@@ -95,7 +95,7 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
     if isinstance(query, QuotaQuery):
         return quotas.answer(state), b""
     if isinstance(query, SearchQuery):
-        return search.answer(state, query), b""
+        return search.answer(state, query)
     if isinstance(query, GetSignOuts):
         return access_keys.sign_outs(state, query), b""
     return access_keys.answer(state), b""

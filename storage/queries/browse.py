@@ -12,6 +12,7 @@ from itertools import islice
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
+from trimaran.storage.block import join
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END
 from trimaran.storage.lookup import find_chunk, find_queue, segments_after, state_of
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused
@@ -34,28 +35,34 @@ _Step = tuple[_Place, int, Chunk | None, list[Segment]]
 """The place at which a scan resumes if it ends before this step, a chunk's id, the chunk, and the segments to visit."""
 
 
-def answer(state: State, query: BrowseByState) -> Browsed | Refused:
-    """Return one page of messages, or as much of it as one scan finds."""
+def answer(state: State, query: BrowseByState) -> tuple[Browsed | Refused, bytes]:
+    """Return one page of messages, or as much of it as one scan finds, and the block of their bodies."""
     if not (0 <= query.after_id < ID_END and 0 <= query.after_ms < ID_END and 0 < query.limit <= BATCH_MESSAGES_MAX):
-        return Refused(MALFORMED)
+        return Refused(MALFORMED), b""
     queue = find_queue(state, query.queue)
     if queue is None:
-        return Refused(QUEUE_NOT_FOUND)
+        return Refused(QUEUE_NOT_FOUND), b""
+    page = Page(state, queue, with_bodies=query.with_bodies)
     total = getattr(queue, query.state) if query.state else queue.ready + queue.leased + queue.delayed + queue.dead
-    page = Page(state, queue)
+    resume = _fill(page, state, queue, query) if total else None
+    return page.outcome(total, resume), join(page.bodies)
+
+
+def _fill(page: Page, state: State, queue: Queue, query: BrowseByState) -> _Place | None:
+    """Add the matching messages to `page`. Return where the next scan resumes, or None at the end."""
     start = query.after_ms, query.after_id
     last = None
     cost = 0
     due = DueSegments(state, queue)
-    for resume, chunk_id, chunk, segments in _steps(state, queue, query, due) if total else ():
+    for resume, chunk_id, chunk, segments in _steps(state, queue, query, due):
         if (cost >= SCAN_COST_MAX or due.is_spent) and resume != start:
-            return page.outcome(total, resume)
+            return resume
         cost += len(segments) or 1
         if chunk is None:
             continue
         for segment, position in _selected(queue, query, resume[0], chunk_id, segments):
             if len(page.messages) >= query.limit or page.bytes_left <= 0:
-                return page.outcome(total, last)
+                return last
             message = Located(chunk_id, chunk, segment, chunk_id + position)
             stored, call = page.read(message)
             last = resume[0], message.message_id
@@ -64,7 +71,7 @@ def answer(state: State, query: BrowseByState) -> Browsed | Refused:
                 or state_entered_ms(state, queue, chunk_id, chunk, segment, position) <= query.as_of_ms
             ):
                 page.add(message, stored, call)
-    return page.outcome(total, None)
+    return None
 
 
 def count_retries(state: State, query: CountRetries) -> RetryCount | Refused:

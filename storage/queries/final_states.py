@@ -147,12 +147,19 @@ def _final_event(state: State, queue: Queue, message_id: int) -> Event:
 
 def _find_history(state: State, queue: Queue, message_id: int) -> tuple[History, list[Event]] | None:
     """Return the history that covers a message and the message's own events, or None if there is no history."""
+    found = history_covering(state, queue, message_id)
+    if found is None:
+        return None
+    chunk_id, kept = found
+    position = message_id - chunk_id
+    return kept, [event.of(position) for event in kept.events if event.first <= position < event.first + event.count]
+
+
+def history_covering(state: State, queue: Queue, message_id: int) -> tuple[int, History] | None:
+    """Return the history that covers a message, after the id of its first message."""
     found = state.floor(keys.history_prefix(queue.number), keys.u64(message_id))
     if found is None:
         return None
     chunk_id = keys.read_u64(found[0][5:])
     kept = records.decode_history(found[1])
-    if message_id >= chunk_id + kept.count:
-        return None
-    position = message_id - chunk_id
-    return kept, [event.of(position) for event in kept.events if event.first <= position < event.first + event.count]
+    return (chunk_id, kept) if message_id < chunk_id + kept.count else None

@@ -22,10 +22,10 @@ from trimaran.storage.queries import final_states
 from trimaran.storage.queries.messages import message_info
 from trimaran.storage.queries.task_arguments import READ_CHARACTERS, format_arguments
 from trimaran.storage.queries.task_names import Call, find_call, nested, string
-from trimaran.storage.records import DEAD, Chunk, Queue, Segment
+from trimaran.storage.records import DEAD, Chunk, History, Queue, Segment
 from trimaran.storage.rules.redrive import is_dead_letter
 from trimaran.storage.work import history
-from trimaran.storage.work.segments import is_scheduled, waits_for_retry
+from trimaran.storage.work.segments import is_scheduled, message_sizes, waits_for_retry
 
 READ_BYTES_MAX = 1024 * 1024
 """A query stops after it has read this many bytes of messages. A message counts with its full size even if only an
@@ -37,8 +37,12 @@ SUMMARY_BYTES = 4 * 1024
 """Each summary of a message's task is charged this many bytes against `READ_BYTES_MAX`, for its processing time."""
 FORMAT_FACTOR = 16
 """Each byte of task arguments that is formatted for display is charged as this many bytes against `READ_BYTES_MAX`."""
+WINDOW_MESSAGES = 16
+WINDOW_BYTES_MAX = 32 * 1024
+"""A listing with bodies reads up to this many messages and bytes together, because each read has a fixed cost."""
 EXCERPT_BYTES = 400
 ERROR_CHARACTERS_MAX = 400
+_FAILURES = (history.NACKED, history.LEASE_ENDED)
 
 
 class Located(NamedTuple):
@@ -49,11 +53,16 @@ class Located(NamedTuple):
     segment: Segment
     message_id: int
 
-    def read(self, state: State) -> StoredMessage:
-        """Read the message from the log."""
+    def read_with_neighbours(self, state: State, count: int) -> dict[int, StoredMessage]:
+        """Read up to `count` messages of the segment from the log, this one among them. Return them by id."""
         position = self.message_id - self.chunk_id
-        (stored,) = read_for_display(state, self.chunk, position, position + 1)
-        return stored
+        aligned = position - position % count
+        first = max(aligned, self.segment.first)
+        end = min(aligned + count, self.segment.first + self.segment.count)
+        if sum(message_sizes(self.chunk, first, end - first)) > WINDOW_BYTES_MAX:
+            first = position
+            end = position + 1
+        return dict(enumerate(read_for_display(state, self.chunk, first, end), self.chunk_id + first))
 
 
 def is_nacked(segment: Segment) -> bool:
@@ -74,11 +83,16 @@ def is_retrying(segment: Segment, call: Call | None) -> bool:
 class Page:
     """Collects the message summaries of one query. `bytes_left` is the part of `READ_BYTES_MAX` that remains."""
 
-    def __init__(self, state: State, queue: Queue) -> None:
+    def __init__(self, state: State, queue: Queue, *, with_bodies: bool = False) -> None:
         self._state = state
         self._queue = queue
+        self._with_bodies = with_bodies
+        self._histories: dict[int, tuple[int, History] | None] = {}
+        """The history of each chunk, by the chunk's id, so that it is decoded once."""
+        self._window: dict[int, StoredMessage] = {}
         self._tasks: list[TaskSummary] = []
         self.messages: list[MessageSummary] = []
+        self.bodies: list[StoredMessage] = []
         self.bytes_left = READ_BYTES_MAX
 
     def read(self, message: Located) -> tuple[StoredMessage, Call | None]:
@@ -86,7 +100,9 @@ class Page:
 
         Return the message and the task call in its body. The call is None if the body is not a task call.
         """
-        stored = message.read(self._state)
+        if message.message_id not in self._window:
+            self._window = message.read_with_neighbours(self._state, WINDOW_MESSAGES if self._with_bodies else 1)
+        stored = self._window[message.message_id]
         self.bytes_left -= MESSAGE_BYTES + stored.body_bytes
         return stored, find_call(stored.body)
 
@@ -108,7 +124,11 @@ class Page:
             error = error or ("" if task.is_dead_letter else _error_of_retry(call))
         self._tasks.append(task)
         info = message_info(chunk_id, chunk, segment, message_id - chunk_id)
-        self.messages.append(MessageSummary(info, stored.body_bytes, _excerpt(stored), error))
+        excerpt = None if self._with_bodies else _excerpt(stored)
+        self.messages.append(MessageSummary(info, stored.body_bytes, excerpt, error))
+        if self._with_bodies:
+            self.bytes_left -= len(stored.data) - stored.body_bytes
+            self.bodies.append(stored)
 
     def outcome(self, total: int, resume: tuple[int, int] | None) -> Browsed:
         """Return the collected summaries."""
@@ -119,10 +139,15 @@ class Page:
         segment = message.segment
         if not (segment.attempts or is_nacked(segment)) or segment.due_ms == DEAD:
             return ""
-        known = final_states.history_of(self._state, self._queue, message.message_id, message[:3])
-        for event in () if isinstance(known, Refused) else reversed(known.events):
-            if event.what in (history.NACKED, history.LEASE_ENDED):
-                return event.why if event.what == history.NACKED else "lease expired"
+        if message.chunk_id not in self._histories:
+            self._histories[message.chunk_id] = final_states.history_covering(
+                self._state, self._queue, message.message_id
+            )
+        if found := self._histories[message.chunk_id]:
+            position = message.message_id - found[0]
+            for event in reversed(found[1].events):
+                if event.first <= position < event.first + event.count and event.what in _FAILURES:
+                    return event.why if event.what == history.NACKED else "lease expired"
         return ""
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from msgspec.structs import replace
-
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.base.wording import counted
@@ -48,8 +46,6 @@ def answer(state: State, query: MessageQuery) -> tuple[Outcome, bytes]:
                 return Refused(MALFORMED), b""
             if isinstance(query, FindMessages) and len(query.key.encode()) > KEY_BYTES_MAX:
                 return Refused(MALFORMED), b""
-            if isinstance(query, Browse) and len(query.ids) > BATCH_MESSAGES_MAX:
-                return Refused(MALFORMED), b""
             return _browse(state, query)
         case GetMessage() | GetHistory() | ExplainMessage():
             if not 0 <= query.message_id < ID_END:
@@ -71,16 +67,7 @@ def _browse(state: State, query: Browse | FindMessages) -> tuple[Outcome, bytes]
         return Refused(QUEUE_NOT_FOUND), b""
     if isinstance(query, FindMessages):
         return _page(state, keyed_after(state, queue, query.key, query.after), query.after, query.limit)
-    segments = _with_ids(state, queue, query) if query.ids else segments_after(state, queue, query.after)
-    return _page(state, segments, query.after, query.limit)
-
-
-def _with_ids(state: State, queue: Queue, query: Browse) -> Iterator[tuple[int, Chunk, Segment]]:
-    """Yield a segment of one message for each of the query's ids that exists."""
-    for message_id in query.ids:
-        if query.after < message_id < ID_END and (found := find_message(state, queue, message_id)):
-            chunk_id, chunk, segment = found
-            yield chunk_id, chunk, replace(segment, first=message_id - chunk_id, count=1)
+    return _page(state, segments_after(state, queue, query.after), query.after, query.limit)
 
 
 def _page(

@@ -62,29 +62,29 @@ HOLDERS_MAX = 100
 """Maximum lease holders returned: one page."""
 
 
-def answer(state: State, query: SearchQuery) -> SearchOutcome | Refused:
-    """Answer a query."""
+def answer(state: State, query: SearchQuery) -> tuple[SearchOutcome | Refused, bytes]:
+    """Answer a query. Returns the outcome and its block of message bodies."""
+    if isinstance(query, BrowseByState):
+        return browse.answer(state, query)
     match query:
         case SearchMessages():
-            return _search(state, query)
+            return _search(state, query), b""
         case SearchContent():
-            return content.answer(state, query)
+            return content.answer(state, query), b""
         case ListHolders():
             queue = find_queue(state, query.queue)
-            return Refused(QUEUE_NOT_FOUND) if queue is None else _holders(state, queue)
+            return Refused(QUEUE_NOT_FOUND) if queue is None else _holders(state, queue), b""
         case ListLeases():
             queue = find_queue(state, query.queue)
-            return Refused(QUEUE_NOT_FOUND) if queue is None else _leases(state, queue, query)
+            return Refused(QUEUE_NOT_FOUND) if queue is None else _leases(state, queue, query), b""
         case ListWaiting():  # the leader fills in the list
-            return Refused(QUEUE_NOT_FOUND) if find_queue(state, query.queue) is None else WaitingList([], 0)
+            return Refused(QUEUE_NOT_FOUND) if find_queue(state, query.queue) is None else WaitingList([], 0), b""
         case FindAbandonedLeases():
-            return leases.answer(state, query)
-        case BrowseByState():
-            return browse.answer(state, query)
+            return leases.answer(state, query), b""
         case SummarizeMessages():
-            return message_summaries.summarize(state, query)
+            return message_summaries.summarize(state, query), b""
         case CountRetries():
-            return browse.count_retries(state, query)
+            return browse.count_retries(state, query), b""
 
 
 def _search(state: State, query: SearchMessages) -> MessagesFound | Refused:

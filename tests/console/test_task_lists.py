@@ -118,16 +118,20 @@ async def test_task_list_in_json_has_messages_of_every_state(node, shell):
     assert len((await shell(node, "message list jobs --task sync --state dead --json"))[1].splitlines()) == 1
 
 
-async def test_task_list_keeps_a_message_that_changes_its_state_meanwhile(node, shell, monkeypatch):
-    await ask(node, "POST", f"{JOBS}/messages", {"body": call("sync")})
-    fetch = message_command._fetch
+async def test_task_list_at_level_12_keeps_a_message_that_changes_its_state_meanwhile(shell, monkeypatch):
+    cluster = FakeClient()
+    cluster.store = at_level(Counted(), 12)
+    list_by_id = message_command._list_by_id
 
     def after_a_receive(client, *arguments):
         client.request("POST", f"{JOBS}/receive", {})
-        return fetch(client, *arguments)
+        return list_by_id(client, *arguments)
 
-    monkeypatch.setattr(message_command, "_fetch", after_a_receive)
-    assert "message 1, leased" in (await shell(node, "message list jobs --task sync"))[1]
+    async with gateway(cluster) as node:
+        await ask(node, "PUT", JOBS, {})
+        await ask(node, "POST", f"{JOBS}/messages", {"body": call("sync")})
+        monkeypatch.setattr(message_command, "_list_by_id", after_a_receive)
+        assert "message 1, leased" in (await shell(node, "message list jobs --task sync"))[1]
 
 
 async def test_task_arguments_and_errors_need_the_right_to_read(locked):
@@ -386,25 +390,29 @@ async def test_message_list_with_a_filter_fetches_pages(level, shell, monkeypatc
             paths.clear()
             output = (await shell(node, f"message list jobs {flags} --json"))[1]
             assert output.splitlines() == [lines[each - 1] for each in expected]
-            assert len(paths) == 2
+            assert len(paths) == (1 if level == 13 else 1 + len(expected))
 
 
-@pytest.mark.parametrize("level", [12, 13])
-async def test_message_list_by_ids_skips_missing_ones_and_continues_after_a_limit(level):
-    client = FakeClient()
-    client.store = at_level(Counted(), level)
-    async with gateway(client) as node:
-        await ask(node, "PUT", JOBS, {})
-        await send(node, "jobs", *"abcdefghij")
-        await ask(node, "DELETE", f"{JOBS}/messages/2")
-        for limit in (1, 2, 100):
-            found, after = [], 0
-            path = f"{JOBS}/messages?ids=9,2,99,6,7,6&limit={limit}"
-            while page := (await ask(node, "GET", f"{path}&after={after}"))["messages"]:
-                assert len(page) <= limit
-                found += [each["body"] for each in page]
-                after = page[-1]["message_id"]
-            assert found == ["f", "g", "i"]
-        for bad in ("ids=", "ids=0", "ids=1,x", "ids=1&key=k", f"ids={10**17}", "ids=" + ",".join("1" * 201)):
-            async with node.http.get(f"{JOBS}/messages?{bad}") as response:
-                assert response.status == 400, bad
+async def test_full_listing_pages_large_and_binary_messages(node):
+    await send(node, "jobs", *(letter * 700_000 for letter in "abcde"))
+    await ask(node, "POST", f"{JOBS}/messages", {"body_base64": "/wA=", "attributes": {"colour": "red"}})
+    pages, cursor = [], "0-0"
+    while cursor:
+        page = await ask(node, "GET", f"{JOBS}/browse?full=true&order=oldest&cursor={cursor}")
+        pages.append([each["message"] for each in page["messages"]])
+        cursor = page["cursor"]
+    assert [len(page) for page in pages] == [2, 2, 2]
+    assert [each for page in pages for each in page] == (await ask(node, "GET", f"{JOBS}/messages"))["messages"]
+    assert all("message" not in each for each in (await ask(node, "GET", f"{JOBS}/browse"))["messages"])
+
+
+@pytest.mark.parametrize("order", ["oldest", "newest"])
+async def test_full_listing_gives_each_message_its_own_body_and_error(node, order):
+    await send(node, "jobs", *(f"{n} " * (9000 if n == 40 else n) for n in range(1, 71)))
+    for number, receipt in enumerate(await receipts(node, "jobs", 5), 1):
+        await ask(node, "POST", f"{JOBS}/nack", {"receipts": [receipt], "delay_ms": HOUR_MS, "reason": f"no {number}"})
+    await ask(node, "DELETE", f"{JOBS}/messages/21")
+    page = await ask(node, "GET", f"{JOBS}/browse?full=true&order={order}&limit=200")
+    listed = sorted((each["message"] for each in page["messages"]), key=lambda each: each["message_id"])
+    assert listed == (await ask(node, "GET", f"{JOBS}/messages"))["messages"]
+    assert [each.get("last_error") for each in listed[:6]] == ["no 1", "no 2", "no 3", "no 4", "no 5", None]

@@ -1168,7 +1168,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         yield search.BrowseByState(queue, "delayed", task="", dead_only=False, is_retrying=True)
         yield from (GetBoundary(queue), search.BrowseByState(queue, as_of_ms=START_MS))
         yield search.FindAbandonedLeases(queue, ["second"])
-        yield messages.Browse(queue, 0, 5, [2, 7])
+        yield search.BrowseByState(queue, limit=5, with_bodies=True)
         yield from (search.ListLeases(queue, 5), search.ListLeases(queue, 1, 1))
         yield from (FindRetries(queue, START_MS + MINUTE_MS), ListOrigins(queue))
     for topic in names(keys.TOPICS):

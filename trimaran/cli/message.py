@@ -38,11 +38,10 @@ from trimaran.cli.terminal.prompt import Yes
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.streams import has_reader
 from trimaran.storage.base.wording import counted
-from trimaran.storage.limits import BATCH_MESSAGES_MAX, RECEIVE_BYTES_MAX, WAIT_MS_MAX
-from trimaran.storage.work.deliveries import fitting
+from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 
 _BROWSE_MAX = 200
-"""The largest page of the route `browse`, and the most `ids` in one request."""
+"""The largest page of the route `browse`."""
 
 Queue = Annotated[str, Parameter(help="The queue.")]
 Id = Annotated[int, Parameter(validator=validators.Number(gte=1), help="The message's id.")]
@@ -123,37 +122,22 @@ def _list_by_id(client: Client, queue: str, key: str | None, after: int, page_si
 
 
 def _list_matching(client: Client, queue: str, filters: dict[str, str], page_size: int) -> Iterator[ListedOut]:
-    """Yield the messages that match `filters`.
-
-    The route `browse` returns only summaries, so the messages are then fetched in full. A message is skipped if it has
-    left the queue, or the requested state, between the two requests.
-    """
-    path = f"{path_of('queue', queue, 'browse')}?order=oldest&limit={page_size}&{urlencode(filters)}"
+    """Yield the messages that match `filters`."""
+    path = f"{path_of('queue', queue, 'browse')}?order=oldest&full=true&limit={page_size}&{urlencode(filters)}"
     cursor: str | None = "0-0"
     while cursor and has_reader():
         page = client.request("GET", f"{path}&cursor={cursor}", returns=BrowseOut)
         cursor = page["cursor"]
-        summaries = page["messages"]
-        while summaries:
-            count, _ = fitting(tuple(each["body_bytes"] for each in summaries), RECEIVE_BYTES_MAX, at_least=1)
-            found = _fetch(client, queue, sorted(each["message_id"] for each in summaries[:count]))
-            for summary in summaries[:count]:
-                each = found.get(summary["message_id"])
-                if each is not None and (filters.get("state", "all") == "all" or each["state"] == summary["state"]):
-                    yield each
-            summaries = summaries[count:]
-
-
-def _fetch(client: Client, queue: str, ids: list[int]) -> dict[int, ListedOut]:
-    """Return the messages with these ascending ids, by id. A 0.6 node ignores `ids`, and returns other messages too."""
-    found = dict[int, ListedOut]()
-    while ids:
-        params = {"ids": ",".join(map(str, ids)), "after": ids[0] - 1, "limit": min(ids[-1] - ids[0] + 1, _BROWSE_MAX)}
-        path = f"{path_of('queue', queue, 'messages')}?{urlencode(params)}"
-        page = client.request("GET", path, returns=PageOut)["messages"]
-        found |= {each["message_id"]: each for each in page if each["message_id"] in ids}
-        ids = [each for each in ids if page and each > page[-1]["message_id"]]
-    return found
+        for summary in page["messages"]:
+            if "message" in summary:
+                yield summary["message"]
+                continue
+            # Below level 13, each message needs its own request. It may have left the queue or its state since.
+            each = next(_list_by_id(client, queue, None, summary["message_id"] - 1, 1), None)
+            if each is None or each["message_id"] != summary["message_id"]:
+                continue
+            if filters.get("state", "all") == "all" or each["state"] == summary["state"]:
+                yield each
 
 
 @message.command

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import repeat
 from typing import Annotated, Any, Literal, get_args
 
 import msgspec
@@ -10,17 +11,21 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.gateway.message_format import Arguments, Retrying, State, Task
+from trimaran.api.gateway.message_format import Arguments, ListedOut, Retrying, State, Task, listed_message
 from trimaran.api.gateway.message_options import check_text
 from trimaran.api.gateway.submit import query
+from trimaran.api.http.decoder import INLINE_BYTES
+from trimaran.api.http.encoder import encode_document
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import invalid
-from trimaran.api.http.request import check_existing_name, choice, integer, queue_name, respond
+from trimaran.api.http.request import check_existing_name, choice, integer, queue_name, respond, wants_msgpack
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.messages.tasks import Summary, summaries_in
+from trimaran.api.native.messages.tasks import Summary, add_retry, summaries_in
 from trimaran.api.native.overview.queue_table import visible_queues
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import CONSISTENCY, Route, Section, in_query
+from trimaran.cluster.runtime.time_slices import time_slice
+from trimaran.storage.block import StoredMessage, messages_in
 from trimaran.storage.limits import REASON_BYTES_MAX
 from trimaran.storage.operations.search import BrowseByState, MessageSummary, TaskSummary
 from trimaran.storage.rights import Right
@@ -29,6 +34,8 @@ LIMIT_DEFAULT = 50
 LIMIT_MAX = 200
 QUERIES_MAX = 60
 """The maximum number of scans for one request. The client continues with the cursor."""
+FULL_BYTES_MAX = 1024 * 1024
+"""A page of whole messages ends once it has this size."""
 _CURSOR = r"^([0-9]{1,16})-([0-9]{1,16})$"
 StateFilter = Literal["all", "ready", "leased", "delayed", "retrying", "scheduled", "dead"]
 _IS_RETRYING_BY_FILTER = {"retrying": True, "scheduled": False}
@@ -63,6 +70,9 @@ class SummaryOut(msgspec.Struct, kw_only=True):
     excerpt: Annotated[str, describe("The start of the body; omitted if the body is binary.")] | UnsetType = UNSET
     last_error: Annotated[str, describe("Why its last delivery failed, unless it is dead.")] | UnsetType = UNSET
     dead: DeadSummaryOut | UnsetType = UNSET
+    message: Annotated[ListedOut, describe("With `full`: the whole message, in place of `excerpt`.")] | UnsetType = (
+        UNSET
+    )
 
 
 class BrowseOut(msgspec.Struct):
@@ -118,6 +128,7 @@ async def browse_messages(request: web.Request) -> web.Response:
     limit = integer(request, "limit", LIMIT_DEFAULT, 1, LIMIT_MAX)
     dead_only = choice(request, "dead_only", "false", "true") == "true"
     oldest_first = choice(request, "order", "newest", "oldest") == "oldest"
+    is_full = choice(request, "full", "false", "true") == "true"
     task = request.query.get("task")
     reason_type = request.query.get("reason_type")
     if dead_only and task is None:
@@ -126,19 +137,26 @@ async def browse_messages(request: web.Request) -> web.Response:
     scans_all = await selects_moved_dead_letters(request, state)
     wanted = selecting_query(request, "all" if scans_all else state, task, reason_type, source, dead_only=dead_only)
     wanted = msgspec.structs.replace(
-        wanted, oldest_first=oldest_first, after_ms=after_ms, after_id=after_id, limit=limit
+        wanted, oldest_first=oldest_first, after_ms=after_ms, after_id=after_id, limit=limit, with_bodies=is_full
     )
     found = list[SummaryOut]()
+    size = 0
     resume = None
     headers = dict[str, str]()
     for _ in range(QUERIES_MAX):
-        (page, _), headers = await query(request, wanted)
+        (page, block), headers = await query(request, wanted)
         # The request has now been counted towards its rate quota. Its further queries must not count again.
         request[GRANT] = request[GRANT]._replace(throttle=None)
-        found += [_summary(*each) for each in summaries_in(page) if not scans_all or state_of(each) == "dead"]
+        bodies = messages_in(block, len(page.messages)) if block else repeat(None)
+        for each, stored in zip(summaries_in(page), bodies, strict=False):
+            if not scans_all or state_of(each) == "dead":
+                found.append(_summary(*each))
+                if stored is not None:
+                    found[-1].message = await _whole_message(each, stored, raw=wants_msgpack(request))
+        size += len(block)
         has_all = not (after_ms or after_id) and len(found) == page.total
         resume = None if has_all else page.resume
-        if resume is None or len(found) >= limit:
+        if resume is None or len(found) >= limit or size >= FULL_BYTES_MAX:
             break
         wanted = msgspec.structs.replace(wanted, after_ms=resume[0], after_id=resume[1], limit=limit - len(found))
     cursor = None if resume is None else f"{resume[0]}-{resume[1]}"
@@ -175,6 +193,19 @@ def _summary(found: MessageSummary, task: TaskSummary) -> SummaryOut:
     return out
 
 
+async def _whole_message(summary: Summary, stored: StoredMessage, *, raw: bool) -> Any:
+    """Return a message as the route `messages` lists it. A large one is returned as encoded JSON."""
+    if time_slice.is_used_up():
+        await time_slice.wait_for_next()
+    found, task = summary
+    message = listed_message(found.info, stored, raw=raw)
+    if task.name:
+        message["task"] = task.name
+        message["task_arguments"] = task.arguments
+    add_retry(message, summary)
+    return msgspec.Raw(await encode_document(message)) if len(stored.data) > INLINE_BYTES and not raw else message
+
+
 _PARAMETERS = [
     in_query(
         "state",
@@ -186,6 +217,7 @@ _PARAMETERS = [
     in_query("source", {"type": "string"}, "Only dead letters from this queue."),
     in_query("task", {"type": "string"}, "Only messages of this task; if empty, of no task."),
     in_query("dead_only", {"enum": ["false", "true"], "default": "false"}, "With `task`: only its dead letters."),
+    in_query("full", {"enum": ["false", "true"], "default": "false"}, "Add each whole message (level 13)."),
     in_query("cursor", {"type": "string", "pattern": _CURSOR}, "The cursor of the previous page."),
     in_query("limit", {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT}),
     CONSISTENCY,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from functools import partial
 from typing import Annotated, TypedDict
@@ -38,7 +37,6 @@ from trimaran.api.http.request import (
     wants_msgpack,
 )
 from trimaran.api.http.times import read_time, timestamp
-from trimaran.api.native.messages.browse import LIMIT_MAX
 from trimaran.api.native.messages.failures import failure_type, reads_failures
 from trimaran.api.native.messages.final_states import final_state_out, not_found, redact
 from trimaran.api.native.messages.pushed import FailedResponseOut, failed_response_of, webhook_id_of
@@ -69,8 +67,6 @@ from trimaran.storage.properties import decode_properties
 from trimaran.storage.records import Event
 from trimaran.storage.rights import Right
 from trimaran.storage.work.history import ARRIVED, EVENTS, QUEUE_EVENTS
-
-_IDS = rf"^[1-9][0-9]{{0,14}}(,[1-9][0-9]{{0,14}}){{0,{LIMIT_MAX - 1}}}$"
 
 
 class PageOut(TypedDict):
@@ -140,43 +136,19 @@ async def list_messages(request: web.Request) -> web.Response:
     after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
     limit = integer(request, "limit", 100, 1, BATCH_MESSAGES_MAX)
     key = request.query.get("key")
-    ids = _read_ids(request.query.get("ids"), key)
-    if key is not None:
+    if key is None:
+        operation: Browse | FindMessages = Browse(name, after, limit)
+    else:
         check_text(key, KEY_BYTES_MAX, "key")
-    while True:
-        operation = _browsing(name, after, limit, ids) if key is None else FindMessages(name, key, after, limit)
-        (page, block), headers = await query(request, operation)
-        found = list(zip(page.messages, messages_in(block, len(page.messages)), strict=True))
-        # Below level 13, the query ignores `ids`. A page of other messages is skipped, because an empty one is the end.
-        found = [each for each in found if each[0].message_id in ids] if ids else found
-        if found or not page.messages:
-            break
-        after = page.messages[-1].message_id
-        request[GRANT] = request[GRANT]._replace(throttle=None)  # the request counts once towards its rate quota
+        operation = FindMessages(name, key, after, limit)
+    (page, block), headers = await query(request, operation)
     raw = wants_msgpack(request)
-    bodies = [stored for _, stored in found]
-    messages = [listed_message(listed, stored, raw=raw) for listed, stored in found]
+    bodies = list(messages_in(block, len(page.messages)))
+    messages = [listed_message(listed, stored, raw=raw) for listed, stored in zip(page.messages, bodies, strict=True)]
     await add_tasks(request, name, messages, bodies)
     is_large = len(block) > INLINE_BYTES and not raw
     document = await encode_list("messages", messages) if is_large else {"messages": messages}
     return respond(request, document, headers=headers)
-
-
-def _read_ids(text: str | None, key: str | None) -> set[int]:
-    if text is None:
-        return set()
-    if key is not None:
-        raise invalid("ids", "cannot be combined with key", "Send one of them.")
-    if not re.fullmatch(_IDS, text):
-        raise invalid("ids", f"1 to {LIMIT_MAX} message ids are needed", "Separate them with commas: ids=3,17.")
-    return set(map(int, text.split(",")))
-
-
-def _browsing(queue: str, after: int, limit: int, ids: set[int]) -> Browse:
-    if not ids:
-        return Browse(queue, after, limit)
-    wanted = sorted(each for each in ids if each > after)
-    return Browse(queue, wanted[0] - 1 if wanted else MESSAGE_ID_MAX, limit, wanted)
 
 
 def _message_id(request: web.Request) -> int:
@@ -354,10 +326,7 @@ _MESSAGE = "/v1/queues/{queue}/messages/{message_id}"
 _WITH_KEY = in_query(
     "key", {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX}, "Only messages that were sent with this key."
 )
-_WITH_IDS = in_query(
-    "ids", {"type": "string", "pattern": _IDS}, f"Only messages with these ids: up to {LIMIT_MAX}, separated by commas."
-)
-_LIST = [_WITH_KEY, _WITH_IDS, AFTER_ID, LIMIT, CONSISTENCY]
+_LIST = [_WITH_KEY, AFTER_ID, LIMIT, CONSISTENCY]
 _AWAIT_PARAMETERS = [
     in_query("message_id", {"type": "integer", "minimum": 1, "maximum": MESSAGE_ID_MAX}, "The message to wait for."),
     in_query(

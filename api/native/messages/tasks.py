@@ -109,11 +109,17 @@ async def add_tasks(
     delayed = {message["message_id"]: message for message in messages if message["state"] == "delayed"}
     is_local = request.query.get("consistency") == "local"
     summaries = await read_summaries(request, queue, list(delayed), is_local=is_local, queries_max=len(delayed))
-    for message_id, (summary, task) in summaries.items():
-        if task.is_retrying:
-            delayed[message_id]["retrying"] = True
-            if summary.last_error:
-                delayed[message_id]["last_error"] = summary.last_error
+    for message_id, summary in summaries.items():
+        add_retry(delayed[message_id], summary)
+
+
+def add_retry(message: dict[str, Any], summary: Summary) -> None:
+    """Add `retrying` and the last error to the response object of a message, if it waits for a retry."""
+    found, task = summary
+    if task.is_retrying:
+        message["retrying"] = True
+        if found.last_error:
+            message["last_error"] = found.last_error
 
 
 async def count_retries(request: web.Request, queue: str) -> RetryCount:
