@@ -13,7 +13,9 @@ from tests.api.fake_client import Gateway, gateway
 from tests.api.validated_requests import ask
 from trimaran.api.gateway import message_format
 from trimaran.api.http.decoder import VALUES_MAX
+from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import parse
+from trimaran.api.native.messages.publish import PublishIn
 from trimaran.api.native.messages.send import SendIn
 from trimaran.api.native.messages.transactions import TransactionIn
 from trimaran.api.native.schedules import ScheduleIn
@@ -72,6 +74,20 @@ async def test_json_body_is_returned_unchanged(node: Gateway, value: str) -> Non
 def test_every_request_keeps_repeated_members_inside_a_json_body(kind: type, request_text: str) -> None:
     body = VALUES["repeated members"]
     assert repr(body) in repr(parse((request_text % body).encode(), kind))
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b'{"body": "a", "body": "b"}',
+        b'{"body_json": {"a": 1}, "key": "a", "key": "b"}',
+        b'{"body_json": {"a": 1}, "routing_key": "a", "routing_key": "b"}',
+        b'{"messages": [{"body_json": {"a": 1}}, {"body": "a", "group": "a", "group": "b", "routing_key": "a"}]}',
+    ],
+)
+def test_publish_refuses_a_repeated_member_with_or_without_a_routing_key(content: bytes) -> None:
+    with pytest.raises(Problem, match="occurs twice"):
+        parse(content, PublishIn)
 
 
 async def test_depth_check_agrees_with_the_depth_of_random_documents(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -47,8 +47,8 @@ class PublicationIn(MessageIn):
     routing_key: RoutingKey = ""
 
     def members(self) -> int:
-        """Count the message's fields and the routing key, which may be absent."""
-        return 1 + MessageIn.members(self)
+        """Count the message's fields and the routing key. Counting an absent one could hide a repeated member."""
+        return bool(self.routing_key) + MessageIn.members(self)
 
 
 class PackedPublicationIn(PackedMessageIn):
