@@ -75,7 +75,7 @@ nav:
           - use/fastapi.md
       - Other languages:
           - use/typescript.md
-          - use/writing-a-client.md
+          - reference/writing-a-client.md
       - Other tools:
           - use/sqs.md
           - use/sns.md

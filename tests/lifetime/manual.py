@@ -1,4 +1,4 @@
-"""The commands and numbered steps of `docs/operate/`, and the record of which ones the lifetime run performs."""
+"""The commands and numbered steps of the operators' pages, and the record of which ones the lifetime run performs."""
 
 import re
 from functools import cache
@@ -6,7 +6,12 @@ from typing import NamedTuple
 
 from tests.manual.pages import ROOT, code_blocks
 
-PAGES = ROOT / "docs" / "operate"
+_PATTERNS = (
+    "operate/*.md",
+    "troubleshooting/runbooks.md",
+    *(f"reference/{part}-details.md" for part in ("deployment", "administration", "maintenance")),
+)
+PAGES = {path.name: path for pattern in _PATTERNS for path in (ROOT / "docs").glob(pattern)}
 _FENCED = re.compile(r"^( *)```.*?^\1```", re.MULTILINE | re.DOTALL)
 
 
@@ -32,7 +37,7 @@ PERFORMED: set[Commands | Steps] = set()
 @cache
 def instructions(page: str) -> list[Commands | Steps]:
     """Return the shell blocks and the numbered steps of a page."""
-    text = (PAGES / page).read_text()
+    text = PAGES[page].read_text()
     found = [Commands(page, block.heading, block.text) for block in code_blocks(text) if block.language == "sh"]
     _, *sections = re.split(r"^#+ (.*)$", _FENCED.sub("", text), flags=re.MULTILINE)
     for heading, body in zip(sections[::2], sections[1::2], strict=True):

@@ -25,7 +25,7 @@ NOT_PERFORMED = {
 }
 """The reason for each page, or heading of a page, whose instructions the run leaves out."""
 
-INSTRUCTIONS = [each for page in sorted(manual.PAGES.glob("*.md")) for each in manual.instructions(page.name)]
+INSTRUCTIONS = [each for page in sorted(manual.PAGES) for each in manual.instructions(page)]
 
 
 def is_excused(instruction):

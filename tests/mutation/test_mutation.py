@@ -24,7 +24,7 @@ def test_directed_bugs_still_match_the_source(catalogue):
 
 
 def test_directed_bugs_cover_every_rule_for_clients():
-    rules = re.findall(r"^(\d+)\. \*\*", text_of("docs/use/writing-a-client.md"), re.MULTILINE)
+    rules = re.findall(r"^(\d+)\. \*\*", text_of("docs/reference/writing-a-client.md"), re.MULTILINE)
     bugs = read_catalogue(ROOT / "tests/mutation/client_rules.toml")
     assert {bug.label.partition(":")[0] for bug in bugs} == {f"Rule {number}" for number in rules}
 

@@ -1,4 +1,4 @@
-"""Links scenarios to the numbered rules of docs/use/writing-a-client.md."""
+"""Links scenarios to the numbered rules of docs/reference/writing-a-client.md."""
 
 from collections.abc import Callable
 

@@ -31,9 +31,7 @@ INSPECT_DEAD_LETTERS = commands("runbooks.md", "TrimaranGivenUp", "reasons")
 REDRIVE = commands("runbooks.md", "TrimaranGivenUp", "retry")
 EXPORT = commands("definitions.md", "Configuration as code")
 PRUNE = commands("definitions.md", "Delete resources")
-(BILLING,) = (
-    block.text for block in code_blocks((PAGES / "ownership.md").read_text()) if block.text.startswith("scope")
-)
+(BILLING,) = (block.text for block in code_blocks(PAGES["ownership.md"].read_text()) if block.text.startswith("scope"))
 follows("load-balancers.md", "Prepare the nodes", steps=2)
 
 
@@ -173,7 +171,7 @@ async def _retry_and_delete_by_task(life: Life, name: str) -> None:
 
 @procedure(weight=0.5)
 async def prepare_for_load_balancer(life: Life) -> None:
-    blocks = code_blocks((PAGES / "load-balancers.md").read_text())
+    blocks = code_blocks(PAGES["load-balancers.md"].read_text())
     (settings,) = (tomllib.loads(block.text) for block in blocks if block.language == "toml")
     for machine in life.site.members:
         machine.configure(**settings)

@@ -28,7 +28,7 @@ def check(page, client, folder):
         "transactions.md",
         "message-lifetime.md",
         "lost-consumers.md",
-        "writing-a-client.md",
+        "../reference/writing-a-client.md",
     ],
 )
 def test_guide_commands_print_the_shown_output(page, client, tmp_path):
