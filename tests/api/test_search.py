@@ -60,7 +60,7 @@ async def test_search_covers_all_queues_in_batches(shops: Gateway, monkeypatch: 
 async def test_search_returns_a_subset_for_a_consumer_with_many_leases(shops: Gateway) -> None:
     await send(shops, "mails", *["x"] * 1000)
     await ask(shops, "POST", "/v1/queues/mails/receive", {"max": 1000, "consumer": "greedy"})
-    look = answer(shops.client.store, SearchMessages("greedy"))
+    look, _ = answer(shops.client.store, SearchMessages("greedy"))
     assert isinstance(look, MessagesFound)
     assert len(look.messages) == search.HELD_MAX, "one look is an answer of the replica's loop"
     assert len((await find(shops, "greedy"))["messages"]) == search.HELD_MAX
