@@ -6,8 +6,10 @@ from functools import reduce
 
 from cyclopts import App, Argument
 
-from docs.generate.markup import anchor, codes, inline, prose, table
+from docs.generate.markup import Row, anchor, codes, common_rows, inline, prose, table
 from trimaran.cli.main import COMMANDS, EPILOGUE, _app, _shown_default
+
+_HEADER = ("Argument", "Default", "Description")
 
 
 def blocks() -> list[str]:
@@ -18,6 +20,11 @@ def blocks() -> list[str]:
         for commands in COMMANDS.values()
         for name, (_, summary) in commands.items()
     ]
+    groups = {
+        heading: [path for name in commands for path in _paths(app, (name,))] for heading, commands in COMMANDS.items()
+    }
+    arguments = {path: _arguments(_find(app, path), app) for paths in groups.values() for path in paths}
+    common = common_rows(_row(each) for found in arguments.values() for each in found if each.name.startswith("-"))
     page = [
         "# Command line",
         prose("""`trimaran COMMAND --help` prints the same descriptions. [Files and values](input.md) explains how to
@@ -25,36 +32,52 @@ def blocks() -> list[str]:
         table(("Command", "Purpose"), index),
         "## Exit codes and global options",
         *map(prose, EPILOGUE.split("\n\n")),
-        _table(_arguments(app.meta)),
+        table(_HEADER, map(_row, _arguments(app.meta))),
+        "## Common options",
+        "Each command below says which of these options it takes.",
+        table(_HEADER, common),
     ]
-    for heading, commands in COMMANDS.items():
+    for heading, paths in groups.items():
         page.append(f"## {heading}")
-        for name in commands:
-            page += _command(app, (name,))
+        for path in paths:
+            page += _command(_find(app, path), path, arguments[path], common)
     return page
 
 
-def _command(root: App, path: tuple[str, ...]) -> Iterator[str]:
-    """Yield the sections of a command and of its subcommands."""
-    app = reduce(App.__getitem__, path, root)
+def _find(root: App, path: tuple[str, ...]) -> App:
+    return reduce(App.__getitem__, path, root)
+
+
+def _paths(root: App, path: tuple[str, ...]) -> Iterator[tuple[str, ...]]:
+    """Yield the path of a command, and those of its subcommands."""
+    yield path
+    app = _find(root, path)
+    for each in app:
+        if not each.startswith("-") and app[each].show:
+            yield from _paths(root, (*path, each))
+
+
+def _command(app: App, path: tuple[str, ...], arguments: list[Argument], common: list[Row]) -> Iterator[str]:
+    """Yield the section of a command."""
     name = " ".join(("trimaran", *path))
-    subcommands = [each for each in app if not each.startswith("-") and app[each].show]
     yield f"{'###' if len(path) == 1 else '####'} {name}"
     if app.default_command is not None:
-        arguments = _arguments(app, root)
         positional = [_placeholder(each) for each in arguments if not each.name.startswith("-")]
         options = ["[OPTIONS]"] if len(positional) < len(arguments) else []
         yield f"`{' '.join((name, *positional, *options))}`"
     yield inspect.cleandoc(app.help)
     if path == ("serve",):
         yield "[Configuration](configuration.md) lists the flags."
-    elif app.default_command is not None:
-        yield _table(arguments)
-    for each in subcommands:
-        yield from _command(root, (*path, each))
+        return
+    rows = [_row(each) for each in arguments]
+    yield table(_HEADER, (row for row in rows if row not in common))
+    if shared := [row[0] for row in rows if row in common]:
+        yield f"[Common options](#common-options): {', '.join(shared)}."
 
 
 def _arguments(app: App, root: App | None = None) -> list[Argument]:
+    if app.default_command is None:
+        return []
     defaults = (root or app).default_parameter
     found = app.assemble_argument_collection(default_parameter=defaults, parse_docstring=True)
     return [argument for argument in found if argument.show]
@@ -65,11 +88,7 @@ def _placeholder(argument: Argument) -> str:
     return name if argument.required else f"[{name}]"
 
 
-def _table(arguments: list[Argument]) -> str:
-    return table(("Argument", "Default", "Description"), map(_row, arguments))
-
-
-def _row(argument: Argument) -> tuple[str, str, str]:
+def _row(argument: Argument) -> Row:
     notes = [inline(argument.parameter.help or "")]
     if choices := argument.get_choices():
         notes.append(f"One of {codes(choices)}.")

@@ -6,7 +6,7 @@ from http import HTTPStatus
 from typing import Any
 
 from docs.generate import live
-from docs.generate.markup import anchor, codes, fenced, inline, prose, table
+from docs.generate.markup import Row, anchor, codes, common_rows, fenced, inline, prose, table
 from docs.generate.schemas import Schema, describe, fields, type_of
 from trimaran.api.access.declarations import DECLARING_ROUTES
 from trimaran.api.access.rights import ROLES
@@ -27,12 +27,16 @@ _ROLES = {
 }
 """Routes whose required role depends on the request's body, or that accept either of two rights."""
 _WIDTH = 100
+_HEADER = ("Parameter", "In", "Type", "Description")
 
 
 def blocks() -> list[str]:
     """Return the page."""
     described = document(ROUTES)
     responses = live.first_responses()
+    common = common_rows(
+        row for path in described["paths"].values() for operation in path.values() for row in _parameters(operation)
+    )
     page = [
         "# HTTP API",
         prose("""Every node serves these routes, and describes them at `/openapi.json`.
@@ -40,13 +44,16 @@ def blocks() -> list[str]:
             lists the error responses. An
             [access key](../operate/access-keys.md) needs one of the listed roles, and a pattern that matches the queue
             or topic. A `time` is an RFC 3339 string. The fields of each body are under [Schemas](#schemas)."""),
+        "## Common parameters",
+        "Each route below says which of these parameters it takes, unless its path shows them.",
+        table(_HEADER, common),
     ]
     for section in Section:
         routes = [route for route in ROUTES if route.section is section]
         index = [(f"[`{each.method} {each.path}`]({anchor(_title(each))})", inline(each.summary)) for each in routes]
         page += [f"## {section}", table(("Route", "Purpose"), index)]
         for route in routes:
-            page += _route(route, described["paths"][route.path][route.method.lower()])
+            page += _route(route, described["paths"][route.path][route.method.lower()], common)
             page += _example(route, responses)
     page.append("## Schemas")
     for name, schema in sorted(described["components"]["schemas"].items()):
@@ -74,7 +81,7 @@ def _roles(route: DocumentedRoute) -> str:
     return "any" if len(roles) == len(ROLES) else codes(roles)
 
 
-def _route(route: DocumentedRoute, operation: Schema) -> Iterator[str]:
+def _route(route: DocumentedRoute, operation: Schema, common: list[Row]) -> Iterator[str]:
     yield f"### {_title(route)}"
     yield inline(route.summary) + "."
     facts = [f"Role: {_roles(route)}"]
@@ -87,8 +94,15 @@ def _route(route: DocumentedRoute, operation: Schema) -> Iterator[str]:
     for status in route.responses:
         content = operation["responses"][str(status)].get("content")
         facts.append(f"Response {status}" + (f": {type_of(content[JSON]['schema'])}" if content else ""))
+    rows = _parameters(operation)
+    if shared := [row[0] for row in rows if row in common and row[1] != "path"]:
+        facts.append(f"[Common parameters](#common-parameters): {', '.join(shared)}")
     yield "\n".join(f"- {fact}." for fact in facts)
-    rows = [
+    yield table(_HEADER, (row for row in rows if row not in common))
+
+
+def _parameters(operation: Schema) -> list[Row]:
+    return [
         (
             f"`{each['name']}`",
             each["in"],
@@ -97,7 +111,6 @@ def _route(route: DocumentedRoute, operation: Schema) -> Iterator[str]:
         )
         for each in operation["parameters"]
     ]
-    yield table(("Parameter", "In", "Type", "Description"), rows)
 
 
 def _example(route: DocumentedRoute, responses: dict[str, Any]) -> Iterator[str]:

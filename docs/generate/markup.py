@@ -2,9 +2,12 @@
 
 import re
 import textwrap
+from collections import Counter
 from collections.abc import Iterable, Sequence
 
 _PAGE = re.compile(r"`?\bdocs/([\w/-]+\.md)(#[\w-]+)?`?")
+Row = tuple[str, ...]
+_COMMON_MIN = 10
 _DURATIONS = (("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000), ("second", 1000))
 _SIZES = (("TiB", 2**40), ("GiB", 2**30), ("MiB", 2**20), ("KiB", 2**10))
 
@@ -32,6 +35,15 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
         for row in (header, ["---"] * len(header), *body)
     ]
     return "\n".join(lines) if body else ""
+
+
+def common_rows(rows: Iterable[Row]) -> list[Row]:
+    """Return the rows that occur so often that a page states them once. Each name has at most one."""
+    found = dict[str, Row]()
+    for row, count in Counter(rows).most_common():
+        if count >= _COMMON_MIN:
+            found.setdefault(row[0], row)
+    return sorted(found.values())
 
 
 def fenced(text: str, language: str = "") -> str:

@@ -45,9 +45,13 @@ def _sentence(opening, row):
 
 
 def _commands():
-    for heading, text in sections("cli.md"):
+    found = dict(sections("cli.md"))
+    common = {row["Argument"]: row for row in rows(found.pop("Common options"))}
+    for heading, text in found.items():
         command = heading if heading.startswith("trimaran ") else "trimaran"
-        arguments = [(codes(row["Argument"]), row) for row in rows(text)]
+        shared = codes("".join(re.findall(r"^\[Common options\].*", text, re.MULTILINE)))
+        listed = [*rows(text), *(row for name, row in common.items() if codes(name)[0] in shared)]
+        arguments = [(codes(row["Argument"]), row) for row in listed]
         required = [spellings[0] for spellings, row in arguments if row.get("Default") == "required"]
         positions = [name for (name, *_), _ in arguments if not name.startswith("-")]
         yield command, {"requires": required, "positions": positions}
