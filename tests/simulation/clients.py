@@ -136,8 +136,10 @@ class Client:
         at_ms = date_ms(self.world) + self.rng.choice((-1000, 3000, 30_000, 4_000_000))
         await self._produce(self.ask, Options(at_ms=at_ms, ttl_ms=self.rng.choice((0, 20_000))))
         if SCHEDULE not in self.world.oracle.model.schedules.known:
-            await self.ask(PutQueue(SCHEDULE, QueueSettings(messages_max=3, overflow="drop_oldest")))
-            await self.ask(PutSchedule(SCHEDULE, Plan(SCHEDULE, b"scheduled", every_ms=EVERY_MS)))
+            created = await self.ask(PutQueue(SCHEDULE, QueueSettings(messages_max=3, overflow="drop_oldest")))
+            # Without its queue, a schedule would keep retrying one run, and its next run would lie in the past.
+            if created is not None and not isinstance(created.outcome, Refused):
+                await self.ask(PutSchedule(SCHEDULE, Plan(SCHEDULE, b"scheduled", every_ms=EVERY_MS)))
 
     async def _produce(
         self, ask: Callable[[Operation, bytes], Awaitable[Reply | None]], options: Options | None = None
