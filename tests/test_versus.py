@@ -16,7 +16,7 @@ from benchmarks.versus import __main__ as versus
 from benchmarks.versus import checks, nats, rabbitmq, sqs, stream, sustained, topics, trimaran
 from benchmarks.versus.celery_loads import CELERY_LOADS
 from benchmarks.versus.loads import LOADS, Figures, Meter, Runner, Tally, select
-from benchmarks.versus.report import BEGIN, BEGIN_SLOW, END, Found, Setup, around, drawing, tables, write_into
+from benchmarks.versus.report import BEGIN, END, Found, Setup, around, drawing, tables, write_into
 from benchmarks.versus.servers import Missing, Servers
 from benchmarks.versus.system import Client
 from tests.api.fake_client import gateway
@@ -54,17 +54,8 @@ def test_report_replaces_the_results_and_keeps_the_page_text(tmp_path: Path, fou
     assert ElementTree.parse(tmp_path / "performance.svg").getroot().tag.endswith("svg")
 
 
-def test_report_for_slow_syncs_leaves_the_other_results_and_the_chart(tmp_path: Path, found: Found) -> None:
-    page = tmp_path / "performance.md"
-    page.write_text(f"{BEGIN}fast\n{END}between\n{BEGIN_SLOW}old\n{END}after\n")
-    write_into(page, Setup(added_sync_ms=2).marker, "slow\n", None)
-    assert page.read_text() == f"{BEGIN}fast\n{END}between\n{BEGIN_SLOW}\nslow\n\n{END}after\n"
-    assert list(tmp_path.iterdir()) == [page]
-
-
-@pytest.mark.parametrize("marker", [BEGIN, BEGIN_SLOW])
-def test_report_has_its_places_in_the_manual(marker: str) -> None:
-    assert all(around(Path(__file__).parents[1] / "docs/internals/performance.md", marker))
+def test_report_has_its_place_in_the_manual() -> None:
+    assert all(around(Path(__file__).parents[1] / "docs/internals/performance.md", BEGIN))
 
 
 def test_rows_are_selected_with_the_load_that_fills_their_queue() -> None:
@@ -79,7 +70,8 @@ def test_rows_are_selected_with_the_load_that_fills_their_queue() -> None:
     ("arguments", "expected"),
     [
         ("--rows kafka", "no row contains 'kafka'"),
-        ("--bare --page page.md", "leave out --bare or --page"),
+        ("--bare --page page.md", "leave out --bare"),
+        ("--sync-ms 2 --page page.md", "--sync-ms and --baseline, or --page"),
         ("--baseline docs", "docs/.venv/bin/python is missing"),
         ("--sync-ms -1", "not a number of milliseconds"),
     ],

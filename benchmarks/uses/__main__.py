@@ -24,7 +24,7 @@ from pathlib import Path
 
 from benchmarks.uses.bench import started
 from benchmarks.uses.cases import CASES, SECTIONS
-from benchmarks.uses.results import HEADER, Result, compare, row
+from benchmarks.uses.results import PAGE_COLUMNS, Result, compare, table
 from benchmarks.versus.report import around, machine, print_progress, write_into
 
 BEGIN = "<!-- measured by make bench NAME=uses: begin -->\n"
@@ -75,10 +75,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         f"Measured {datetime.now(UTC):%Y-%m-%d} on {machine()}. Python {platform.python_version()}. "
         f"Alternating rounds: {options.rounds}."
     )
-    text = "\n".join([caption, "", HEADER, *map(row, results), ""])
-    print(text)
+    print(f"{caption}\n\n{table(results)}")
     if options.page:
-        write_into(options.page, BEGIN, text, None)
+        write_into(options.page, BEGIN, f"{caption}\n\n{table(results, PAGE_COLUMNS)}", None)
     failed = [name for name in names if name not in {result.case.name for result in results}]
     above = [result.case.name for result in results if not result.is_within_limits]
     for label, cases in (("Failed", failed), ("Above a limit", above)):

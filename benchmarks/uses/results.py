@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable, Sequence
 from contextlib import AsyncExitStack, aclosing
 from statistics import median
 from typing import NamedTuple
@@ -16,10 +17,9 @@ GROWTH_MAX = 2.0
 ROUND_TIMEOUT_S = 150.0
 """The time for one round of a case, at a scale of 1 or less."""
 COUNTED = {"total": "servers and client", "memory": "client's peak memory"}
-HEADER = (
-    "| Case | Interface | Use | Cost | Per second | Plain case | Counts | Ratio | Limit | Growth |\n"
-    "|---|---|---|--:|--:|---|---|--:|--:|--:|"
-)
+COLUMNS = ("Case", "Interface", "Use", "Cost", "Per second", "Plain case", "Counts", "Ratio", "Limit", "Growth")
+PAGE_COLUMNS = ("Case", "Use", "Cost", "Plain case", "Counts", "Ratio")
+_FIGURES = {"Cost", "Per second", "Ratio", "Limit", "Growth"}
 
 
 class Result(NamedTuple):
@@ -66,7 +66,13 @@ async def compare(bench: Bench, case: Case, rounds: int) -> Result:
     )
 
 
-def row(result: Result) -> str:
+def table(results: Iterable[Result], columns: Sequence[str] = COLUMNS) -> str:
+    """Return the table of these results."""
+    head = f"| {' | '.join(columns)} |\n|{''.join('--:|' if name in _FIGURES else '---|' for name in columns)}"
+    return "\n".join([head, *(row(result, columns) for result in results), ""])
+
+
+def row(result: Result, columns: Sequence[str] = COLUMNS) -> str:
     """Return a row of the table. A figure above its limit is bold."""
     case = result.case
     if case.counts == "memory":
@@ -85,7 +91,7 @@ def row(result: Result) -> str:
         f"{case.limit:g}",
         "" if result.growth is None else _against(result.growth, GROWTH_MAX),
     )
-    return f"| {' | '.join(cells)} |"
+    return f"| {' | '.join(cells[COLUMNS.index(name)] for name in columns)} |"
 
 
 def _against(ratio: float, limit: float) -> str:

@@ -6,7 +6,7 @@
     make bench NAME=versus ARGS="--rows Celery"
     make bench NAME=versus ARGS="--only trimaran --baseline ../last-release --rows '64 connections'"
     make bench NAME=versus ARGS="--page docs/internals/performance.md"
-    make bench NAME=versus ARGS="--sync-ms 2 --page docs/internals/performance.md"
+    make bench NAME=versus ARGS="--sync-ms 2"
 
 Each system runs as it would be deployed: with TLS for clients and between servers, with credentials, and with
 encryption at rest and deduplication ids if it has them. All of that is verified before it is measured.
@@ -38,7 +38,18 @@ from benchmarks.versus.loads import LOADS, Figures, Load, Runner, select
 from benchmarks.versus.nats import Nats
 from benchmarks.versus.rabbitmq import RabbitMQ
 from benchmarks.versus.redis import Redis
-from benchmarks.versus.report import Found, Setup, around, describe, drawing, print_progress, tables, write_into
+from benchmarks.versus.report import (
+    BEGIN,
+    Found,
+    Setup,
+    around,
+    describe,
+    drawing,
+    print_progress,
+    rates,
+    tables,
+    write_into,
+)
 from benchmarks.versus.servers import Missing, cancel_on_sigterm, python_of
 from benchmarks.versus.system import System
 from benchmarks.versus.topics import Misrouted
@@ -175,14 +186,16 @@ def parse_options() -> argparse.Namespace:
         help="add this time to every sync, as on a cloud volume; implies fewer rows and --no-idle",
     )
     parser.add_argument("--no-idle", action="store_true", help="skip the idle subscriptions, which take 2 minutes")
-    parser.add_argument("--page", type=Path, help="write the tables into this page, and the chart next to it")
+    parser.add_argument(
+        "--page", type=Path, help="write the table of throughput into this page, and the chart next to it"
+    )
     parser.add_argument("--json", type=Path, help="write all results to this file")
     parser.add_argument("--data", type=Path, help="a folder on the disk to measure; 10 GiB should be free")
     options = parser.parse_args()
     if not set(options.only.split(",")) <= set(SYSTEMS):
         parser.error(f"--only accepts: {', '.join(SYSTEMS)}")
-    if options.page and options.bare:
-        parser.error("the page describes deployed systems: leave out --bare or --page")
+    if options.page and (options.bare or options.sync_ms or options.baseline):
+        parser.error("the page describes deployed systems: leave out --bare, --sync-ms and --baseline, or --page")
     if options.baseline and not Path(python_of(options.baseline)).exists():
         parser.error(
             f"--baseline needs a checkout with a virtual environment: {python_of(options.baseline)} is missing"
@@ -209,7 +222,7 @@ def main() -> None:
             raise SystemExit(str(error)) from None
     setup = Setup(not options.bare, options.sync_ms, time_syncs(options.data))
     if options.page:
-        around(options.page, setup.marker)  # fail on a page without markers before measuring
+        around(options.page, BEGIN)  # fail on a page without markers before measuring
     idle = ""
     try:
         found = uvloop.run(run(names, loads, options.rounds, options.minutes, options.scale, options.data, setup))
@@ -227,7 +240,7 @@ def main() -> None:
     text = f"{setup.caption(found)}\n\n{tables(found, loads, only_rates=bool(options.sync_ms))}{idle}"
     print(text)
     if options.page:
-        write_into(options.page, setup.marker, text, None if options.sync_ms else drawing(found, loads))
+        write_into(options.page, BEGIN, f"{setup.caption(found)}\n\n{rates(found, loads)}\n", drawing(found, loads))
     others = [each.other_cores for results in found.values() for figures in results.values() for each in figures]
     if max(others) > IDLE_CORES_MAX:
         print_progress(f"Other programs used up to {max(others):.1f} cores: do not publish these figures.")

@@ -16,7 +16,6 @@ from xml.sax.saxutils import escape
 from benchmarks.versus.loads import LONE_SENDS, Figures, Load
 
 BEGIN = "<!-- measured by make bench NAME=versus: begin -->\n"
-BEGIN_SLOW = "<!-- measured by make bench NAME=versus with slow syncs: begin -->\n"
 END = "<!-- end -->\n"
 Found = dict[str, dict[str, list[Figures]]]
 """The results by system and load, one per round. A system lacks the loads that it cannot run."""
@@ -42,11 +41,6 @@ class Setup(NamedTuple):
     added_sync_ms: float = 0.0
     sync_ms: float = 0.0
     """The measured time of a sync, including the added delay."""
-
-    @property
-    def marker(self) -> str:
-        """The line of a page after which the results go."""
-        return BEGIN_SLOW if self.added_sync_ms else BEGIN
 
     def caption(self, found: Found) -> str:
         """Return the sentences that precede the tables."""
@@ -93,17 +87,21 @@ def brief(value: float) -> str:
     return f"{round(value, -digits):,.0f}" if value >= 100 else f"{value:.3g}"
 
 
+def rates(found: Found, loads: Iterable[Load]) -> str:
+    """Return the table of throughput, with its legend."""
+    table = _table(("Messages per second", *found), loads, found, _rate)
+    return (
+        f"{table}\n\nMedians, with the range of all rounds in brackets. "
+        "The rows at 1,000 a second show the end-to-end latency, p50 / p99."
+        + (f" {AT_LEAST}: the client was the limit." if AT_LEAST in table else "")
+    )
+
+
 def tables(found: Found, loads: Iterable[Load], *, only_rates: bool = False) -> str:
     """Return the tables of throughput, Trimaran's relative speed, and cost per message."""
     ours, *peers = found
     loads = list(loads)
-    rates = _table(("Messages per second", *found), loads, found, _rate)
-    parts = [
-        rates,
-        "Medians, with the range of all rounds in brackets. "
-        "The rows at 1,000 a second show the end-to-end latency, p50 / p99."
-        + (f" {AT_LEAST}: the client was the limit." if AT_LEAST in rates else ""),
-    ]
+    parts = [rates(found, loads)]
     if LONE_SENDS in loads:
         parts.append(_table(("Latency, p50 / p99", *found), [LONE_SENDS], found, lambda _, rounds: _latency(rounds)))
     if peers and _short(ours) == "Trimaran" and not only_rates:
