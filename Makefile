@@ -223,10 +223,10 @@ bench: $(VENV)/ready ## Run a benchmark (NAME, ARGS); `make bench NAME=` lists t
 # Only the command line sets the tag. Any Helm can package the chart, so one is installed only if the machine has none.
 TAG =
 .PHONY: dist
-dist: $(VENV)/ready ## Build the packages of a release, with checksums, in dist/ (TAG)
+dist: $(VENV)/ready ## Build the packages of a release, with checksums, in dist/ (TAG, FILES_URL)
 	@$(INSTALLER) typescript $(if $(shell command -v helm),,helm)
 	@echo "==> building the packages"
-	@$(BIN)/python -m deploy.release --tag="$(TAG)"
+	@$(BIN)/python -m deploy.release --tag="$(TAG)" --files-url="$(FILES_URL)"
 
 # Locked versions change only if UPGRADE is set: make lock UPGRADE="--upgrade-package aiohttp"
 LOCK := uv pip compile --quiet --universal --python-version 3.11 --no-annotate --generate-hashes \

@@ -32,6 +32,7 @@ CHART = "deploy/helm/trimaran"
 CHECKSUMS = "SHA256SUMS"
 NOT_SOURCES = shutil.ignore_patterns(".*", "__pycache__", "node_modules", "dist")
 COMMAND_TIMEOUT_S = 600
+_RELATIVE_LINK = re.compile(r"(!?)\[([^]]+)\]\((?!\w+:|#)([^)\s]+)\)")
 
 
 class ReleaseError(Exception):
@@ -81,6 +82,21 @@ def copy_sources(root: Path, names: Iterable[str], target: Path) -> Path:
     return target
 
 
+def package_description(readme: str, files_url: str) -> str:
+    """Return the README for a package index, where a link to a file of the repository would be broken.
+
+    Such a link gets the prefix `files_url`. Without one, the link becomes plain text, and a picture is left out.
+    """
+
+    def replace(link: re.Match[str]) -> str:
+        picture, text, path = link.groups()
+        if not files_url:
+            return "" if picture else text
+        return f"{picture}[{text}]({files_url.rstrip('/')}/{path}{'?raw=true' if picture else ''})"
+
+    return _RELATIVE_LINK.sub(replace, readme)
+
+
 def build_file(kind: str, source: Path, *command: str) -> Path:
     """Run a command in `source` that writes one file into the folder named by its last argument. Returns that file."""
     output = source.parent / kind
@@ -94,13 +110,15 @@ def build_file(kind: str, source: Path, *command: str) -> Path:
     return built
 
 
-def build_python_packages(root: Path, scratch: Path) -> tuple[Path, Path]:
+def build_python_packages(root: Path, scratch: Path, files_url: str = "") -> tuple[Path, Path]:
     """Return the source package, and the wheel that is built from it."""
 
     def setuptools(hook: str) -> tuple[str, ...]:
         return sys.executable, "-P", "-c", f"import sys, setuptools.build_meta as backend; backend.{hook}(sys.argv[1])"
 
     sources = copy_sources(root, PYTHON_SOURCES, scratch / "python")
+    readme = sources / "README.md"
+    readme.write_text(package_description(readme.read_text(encoding="utf-8"), files_url), encoding="utf-8")
     source_package = build_file("source package", sources, *setuptools("build_sdist"))
     with tarfile.open(source_package) as archive:
         if hasattr(tarfile, "data_filter"):  # Python 3.11 has filters from 3.11.4 on.
@@ -135,7 +153,7 @@ def find_tools() -> str:
     return helm
 
 
-def build_release(root: Path, tag: str = "") -> list[Path]:
+def build_release(root: Path, tag: str = "", files_url: str = "") -> list[Path]:
     """Replace `dist/` in `root` with the packages and their checksums, and return the files.
 
     The old folder goes first, so that its packages cannot be mistaken for the result of a build that failed.
@@ -147,7 +165,7 @@ def build_release(root: Path, tag: str = "") -> list[Path]:
     helm = find_tools()
     with TemporaryDirectory(prefix="trimaran-release-") as name:
         scratch = Path(name)
-        packages = {file.name: file for file in build_python_packages(root, scratch)}
+        packages = {file.name: file for file in build_python_packages(root, scratch, files_url)}
         # npm and Helm would both name their file trimaran-VERSION.tgz.
         packages[f"trimaran-npm-{version}.tgz"] = build_npm_package(root, scratch)
         packages[f"trimaran-chart-{version}.tgz"] = build_chart(root, scratch, helm)
@@ -162,8 +180,12 @@ def main(arguments: Sequence[str] | None = None, root: Path = ROOT) -> None:
     """Build the release and list its files, or exit with the reason why it cannot be built."""
     parser = argparse.ArgumentParser(prog="python -m deploy.release", description=__doc__)
     parser.add_argument("--tag", default="", help="the release's git tag, which must be v and the packages' version")
+    parser.add_argument(
+        "--files-url", default="", help="where the release's files are on the web, for the README's links"
+    )
+    options = parser.parse_args(arguments)
     try:
-        files = build_release(root, parser.parse_args(arguments).tag)
+        files = build_release(root, options.tag, options.files_url)
     except (ReleaseError, OSError, subprocess.TimeoutExpired) as error:
         sys.exit(f"Cannot build the release: {error}")
     sys.stdout.writelines(f"{file.relative_to(root)}\n" for file in files)

@@ -32,7 +32,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: make dist TAG="$GITHUB_REF_NAME"
+      - run: make dist TAG="$GITHUB_REF_NAME" FILES_URL="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v7
         with:
           name: trimaran-${{ github.ref_name }}
