@@ -5,7 +5,7 @@ all releases turn the same log into the same state and the same outcomes, byte f
 
 A release *replays* every level from `LEVEL_MIN` on, because stored logs and backups hold entries of any level. It
 *serves* requests only from `LEVEL_SERVED` on. So only the rules and the migrations know about lower levels, and their
-old branches stay for good. `CONTRIBUTING.md` explains how to change a rule or a record.
+old branches stay for good. `docs/internals/changing.md` explains how to change a rule or a record.
 
 Each change has a constant below. Code compares a level with the constant of its change, never with a number.
 """

@@ -28,7 +28,7 @@ def main(argv: list[str] | None = None) -> None:
     if level <= symbols.RELEASED_LEVEL:
         raise SystemExit(
             f"Level {level} is released, so its golden files are never written again. "
-            "Add a level in storage/levels.py for your change. See CONTRIBUTING.md."
+            "Add a level in storage/levels.py for your change. See docs/internals/changing.md."
         )
     scripts = [directed.with_queries(with_raise(script, level)) for script in directed.scripts()]
     written = [schema.path_of(level), logs.path_of(level)]

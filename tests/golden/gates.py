@@ -105,5 +105,8 @@ def check(level: int) -> None:
         for addition, request in newer_requests(level)
         if symbols.level_of(request) <= level
     ]
-    advice = "Give it the open level, in its operation's `traits` or `level_required_by_values`. See CONTRIBUTING.md."
+    advice = (
+        "Give it the open level, in its operation's `traits` or `level_required_by_values`. "
+        "See docs/internals/changing.md."
+    )
     assert not ungated, "\n".join([*ungated[:10], advice])

@@ -22,7 +22,8 @@ HASH_BYTES = 6
 RULE_CHANGED = (
     "The rules of a released level must give the same outcomes and the same state, byte for byte, or replicas of two "
     "releases diverge. Add a level in storage/levels.py (or use the open one) and put the change behind "
-    "`if work.level >= NEW_LEVEL`, or undo it. Never regenerate the files of a released level. See CONTRIBUTING.md."
+    "`if work.level >= NEW_LEVEL`, or undo it. Never regenerate the files of a released level. "
+    "See docs/internals/changing.md."
 )
 RECORD_AGAIN = "Level {level} is not released yet. If the change is intended, run `python -m tests.golden`."
 

@@ -282,7 +282,7 @@ def tags(schema: Schema, label: str) -> set[int]:
 FROZEN = (
     "Level {level} is released, and its bytes and constants are frozen. Undo the change, or add a level in "
     "storage/levels.py (or use the open one), keep the old form, and use the new form only from that level on. "
-    "Never regenerate the files of a released level. See CONTRIBUTING.md."
+    "Never regenerate the files of a released level. See docs/internals/changing.md."
 )
 
 

@@ -9,7 +9,8 @@ from tests.golden import samples
 GOLDEN = json.loads(samples.PATH.read_text())
 ADVICE = (
     "Nodes of different releases share these bytes. Undo the change, or add a level in storage/levels.py and use the "
-    "new format only from that level on. Never regenerate the files of a released level. See CONTRIBUTING.md."
+    "new format only from that level on. Never regenerate the files of a released level. "
+    "See docs/internals/changing.md."
 )
 
 
