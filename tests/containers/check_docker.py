@@ -9,7 +9,7 @@ from tests.releases.checkout import LAST_RELEASE
 from trimaran.storage.levels import LEVEL_MAX
 
 PAGE = "docs/operate/containers.md"
-PROJECT_PAGE = "docs/start/docker.md"
+PROJECT_PAGE = "docs/start/quickstart.md"
 BUILD = block(PAGE, "Containers", "docker build")
 CHOOSE_KEY = block(PAGE, "Containers", "export")
 EXAMPLE = block("README.md", "With Python", language="python")

@@ -139,7 +139,7 @@ def test_systemd_gives_up_on_an_invalid_storage_key_and_waits_for_a_missing_one(
 
 
 def test_worker_unit_runs_tasks_with_the_least_key_and_lets_them_finish_at_a_stop(cluster):
-    shop = code_blocks((ROOT / "docs/use/tasks-in-production.md").read_text())[0].text + SLOW_TASK
+    shop = code_blocks((ROOT / "docs/use/workers.md").read_text())[0].text + SLOW_TASK
     source = cluster.home / "application"
     source.mkdir()
     for folder in (source, cluster.home):

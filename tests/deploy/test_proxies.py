@@ -52,9 +52,7 @@ class Site:
         files = self._directory / "certs"
         options = (f"--dir={files}", f"--http-port={self._http}", f"--raft-port={self._raft}")
         assert run(["init", "n1=127.0.0.1", "n2=127.0.0.2", "n3=127.0.0.3", *options]) == 0
-        (settings,) = [
-            b.text for b in code_blocks((ROOT / "docs/operate/load-balancers.md").read_text()) if b.language == "toml"
-        ]
+        (settings,) = [b.text for b in code_blocks((ROOT / "docs/operate/tls.md").read_text()) if b.language == "toml"]
         for name in ("n1", "n2", "n3"):
             config = files / name / "trimaran.toml"
             config.write_text(settings + config.read_text().replace("/etc/trimaran", str(files / name)))

@@ -84,7 +84,8 @@ def test_github_workflow_only_calls_make_and_can_only_read() -> None:
     workflow = yaml.safe_load(WORKFLOW.read_text())
     jobs = workflow["jobs"].values()
     commands = [step["run"] for job in jobs for step in job["steps"] if "run" in step]
-    assert commands == ["make test", 'make dist TAG="$GITHUB_REF_NAME"']
+    files = "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME"
+    assert commands == ["make test", f'make dist TAG="$GITHUB_REF_NAME" FILES_URL="{files}"']
     assert workflow["permissions"] == {"contents": "read"}
     assert all("timeout-minutes" in job and "permissions" not in job for job in jobs)
 

@@ -49,7 +49,7 @@ EARLIER = [
     ("deploy/helm/trimaran/values.yaml", r"^replicas: 3", "replicas: 5", [".Values.replicas"]),
     # Of each pair, the manual shows only the first.
     ("pyproject.toml", r"^taskiq = ", "shown = []\nhidden = []\ntaskiq = ", []),
-    ("docs/operate/install.md", r"`server` \|", "`server`, `shown` |", ["trimaran[shown]"]),
+    ("docs/operate/deploy.md", r"`server` \|", "`server`, `shown` |", ["trimaran[shown]"]),
     (
         "trimaran/cli/upgrade.py",
         r'return {"level"',
