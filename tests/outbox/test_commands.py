@@ -125,7 +125,7 @@ def test_outbox_commands_explain_a_wrong_database_without_its_password(capsys, a
 @only_postgres
 @pytest.mark.processes
 async def test_outbox_relay_command_sends_the_manuals_sql_row_and_serves_metrics(shop, client):
-    (port,), (insert,) = free_ports(1), re.findall(r"```sql\n(.*?)```", read_page("outbox.md"), re.DOTALL)
+    (port,), (insert,) = free_ports(1), re.findall(r"```sql\n(.*?)```", read_page("python-details.md"), re.DOTALL)
     shop.sql(insert)
     shop.sql(insert.replace("queues/", ""))
     environment = os.environ | {"TRIMARAN_OUTBOX": shop.url, "TRIMARAN_URL": client.url}

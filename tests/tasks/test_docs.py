@@ -19,7 +19,7 @@ def test_tasks_docs_samples_run(capsys: pytest.CaptureFixture[str], monkeypatch:
     page = read_page("tasks.md")
     programs = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     module = [program for program in programs if "@app.task" in program or "app.middleware" in program]
-    *others, tests = [program for program in programs if program not in module]
+    others = [program for program in programs if program not in module]
     shop = ModuleType("shop")
     monkeypatch.setitem(sys.modules, "shop", shop)
     exec("\n".join(module), vars(shop))
@@ -32,7 +32,10 @@ def test_tasks_docs_samples_run(capsys: pytest.CaptureFixture[str], monkeypatch:
     timestamp = re.compile(r"\d{4}-[\dT:.-]+Z")
     assert timestamp.sub("", capsys.readouterr().out) == timestamp.sub("", shown)
     assert shop.greet("Bob") == "Ahoy, Bob!"
-    exec(tests, vars(shop))
+    with InMemoryCluster(shop.app) as client:
+        job = shop.render.using(delay=86400).enqueue(7)
+        client.advance_time(86400)
+        assert job.result(timeout=60) == "7.1080.mp4"
 
 
 def test_workflows_docs_samples_print_what_the_page_shows(

@@ -419,7 +419,7 @@ def test_invalid_definitions_are_reported_with_their_line(file):
 
 
 def test_manual_shows_what_the_command_prints(needs):
-    page = read_page("tasks-in-production.md")
+    page = read_page("workers.md")
     exec(re.search(r"```python\n(.*?)```", page, re.DOTALL)[1], names := {})
     shown = re.findall(r"^\$ trimaran needs shop:app(.*)\n((?:(?!\$|```).*\n)+)", page, re.MULTILINE)
     assert len(shown) == 3
@@ -427,9 +427,15 @@ def test_manual_shows_what_the_command_prints(needs):
         assert needs(names["app"], flags) == output
 
 
+def test_manual_installs_a_worker_with_the_commands_that_run_under_systemd():
+    blocks = re.findall(r"# On the worker machine.*?```", read_page("workers.md"), re.DOTALL)
+    assert len(blocks) == 2
+    assert all(block in read_page("deploy.md") for block in blocks), "check_systemd.py runs those of deploy.md"
+
+
 @pytest.mark.slow
 def test_manual_retries_a_failed_job(operator):
-    commands = re.findall(r"^trimaran message .*", read_page("tasks-in-production.md"), re.MULTILINE)
+    commands = re.findall(r"^trimaran message .*", read_page("workers.md"), re.MULTILINE)
     app, ship = shop(queues=DEAD_LETTERS)
     with InMemoryCluster(app) as client:
         ship.enqueue(0)

@@ -172,7 +172,7 @@ async def test_waiting_for_a_job_of_the_same_worker_logs_one_warning(app, how, c
 
 async def test_hooks_of_the_workers_page_run(capsys):
     names = {}
-    page = read_page("workers.md").partition("## Sentry")[0]  # Sentry patches its process, and has its own test.
+    page = read_page("workers.md")
     exec("\n".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL)), names)
     app, failed = names["app"], asyncio.Event()
 

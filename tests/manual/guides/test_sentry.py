@@ -1,4 +1,4 @@
-"""The Sentry recipe of docs/use/workers.md, in a real worker."""
+"""The Sentry recipe of docs/reference/python-details.md, in a real worker."""
 
 import json
 import sys
@@ -11,7 +11,7 @@ from tests.waiting import WAIT_TIMEOUT_S
 
 pytestmark = pytest.mark.extended
 
-PAGE = "workers.md"
+PAGE = "../reference/python-details.md"
 APPLICATION = '''
 import json, threading, uuid
 from pathlib import Path
