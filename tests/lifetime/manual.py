@@ -9,6 +9,7 @@ from tests.manual.pages import ROOT, code_blocks
 _PATTERNS = (
     "operate/*.md",
     "troubleshooting/runbooks.md",
+    "reference/compatibility.md",
     *(f"reference/{part}-details.md" for part in ("deployment", "administration", "maintenance")),
 )
 PAGES = {path.name: path for pattern in _PATTERNS for path in (ROOT / "docs").glob(pattern)}

@@ -12,16 +12,13 @@ pytestmark = pytest.mark.slow
 NOT_PERFORMED = {
     ("containers.md", None): "needs a container engine; `make test-containers` runs it",
     ("kubernetes.md", None): "needs Kubernetes; tests/deploy/kubernetes/test_manual.py runs it",
-    ("install.md", None): "changes no cluster; tests/deploy/test_installs.py runs it",
     ("deploy.md", "1. Install"): "changes no cluster; tests/containers/check_systemd.py runs it",
     ("deploy.md", "6. Run the workers"): "needs systemd; tests/containers/check_systemd.py runs it",
     ("deploy.md", "Backups"): "needs systemd; tests/containers/check_systemd.py runs it",
     ("deploy.md", "Keep the storage key in a credential"): "needs systemd; tests/containers/check_systemd.py runs it",
     ("backup.md", "Restore with a systemd credential"): "needs systemd; tests/containers/check_systemd.py runs it",
-    ("console.md", "Set up single sign-on"): "needs a browser; tests/console/test_single_sign_on_browser.py has one",
-    ("console.md", "Working on failed messages"): "needs a browser; tests/console/test_daily_work.py follows it",
-    ("recovery.md", "A log that has lost entries"): "needs a single node; tests/processes/test_lost_log_end.py has one",
-    ("scaling.md", "Try it"): "starts a cluster of its own; tests/shards runs `trimaran local --shards`",
+    ("monitoring.md", "Set up single sign-on"): "needs a browser; tests/console/test_single_sign_on_browser.py has one",
+    ("maintenance-details.md", "A log that has lost entries"): "needs a single node; see test_lost_log_end.py",
 }
 """The reason for each page, or heading of a page, whose instructions the run leaves out."""
 

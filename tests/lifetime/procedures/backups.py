@@ -20,6 +20,7 @@ from tests.lifetime.site import Site
 from tests.lifetime.violation import Violation, until_none
 
 PAGE = "backup.md"
+DETAILS = "maintenance-details.md"
 CREATE_KEY, TAKE = commands(PAGE, "Take a backup").splitlines()
 CONTINUOUSLY = commands(PAGE, "Back up continuously")
 CHECK = commands(PAGE, "Check a backup")
@@ -27,7 +28,7 @@ INIT_WITH_SEAL_KEY = commands(PAGE, "Restore a cluster", "init")
 RESTORE_FIRST = commands(PAGE, "Restore a cluster", "--at")
 RESTORE_OTHER = commands(PAGE, "Restore a cluster", "--restore-id")
 RESUME = commands(PAGE, "Restore a cluster", "resume")
-RESTORE_WITH_PORTS = commands(PAGE, "Clusters with shards")
+RESTORE_WITH_PORTS = commands(DETAILS, "Clusters with shards")
 NEW_FORK_KEY, RESTORE_FORK, SERVE_FORK = commands(PAGE, "Fork production onto a laptop").splitlines()
 follows(PAGE, "Restore a cluster", steps=7)
 

@@ -15,9 +15,9 @@ from tests.lifetime.safeguards import DAMAGE, SLOW_DISK_HANDOVER
 from tests.lifetime.violation import Violation, until_none
 from trimaran.storage.log.format import HEADER_PAGES, PAGE_BYTES
 
-RECOVER_COPY, SERVE_COPY = commands("recovery.md", "Conflicting histories", "recover").splitlines()
-LIST_COPY = commands("recovery.md", "Conflicting histories", "message list")
-follows("recovery.md", "Conflicting histories", steps=4)
+RECOVER_COPY, SERVE_COPY = commands("maintenance-details.md", "Conflicting histories", "recover").splitlines()
+LIST_COPY = commands("maintenance-details.md", "Conflicting histories", "message list")
+follows("maintenance-details.md", "Conflicting histories", steps=4)
 
 ATTEMPTS = 10
 WRITE_BYTES = 8 * PAGE_BYTES

@@ -9,15 +9,16 @@ from tests.lifetime.site import Site
 from tests.lifetime.violation import until_none
 
 PAGE = "membership.md"
-SHOW = commands(PAGE, "Add, replace and remove nodes")
+DETAILS = "maintenance-details.md"
+SHOW = commands(PAGE, "Change and grow a cluster")
 MAY_STOP = commands(PAGE, "Restart a node")
 CREATE_FILES = commands(PAGE, "Add a node", "init")
 ADD = commands(PAGE, "Add a node", "cluster add")
 REPLACE = commands(PAGE, "Replace a node")
-REMOVE = commands(PAGE, "Remove a node")
-MOVE = commands(PAGE, "Change a node's address")
-DRAIN_AND_REMOVE = commands("scaling.md", "Shrink a cluster, or replace a node", "drain")
-REBUILD = commands("scaling.md", "Shrink a cluster, or replace a node", "cluster add")
+REMOVE = commands(PAGE, "Remove a node", without="drain")
+MOVE = commands(DETAILS, "Change a node's address")
+DRAIN_AND_REMOVE = commands(PAGE, "Remove a node", "drain")
+REBUILD = commands(DETAILS, "Rebuild a machine at the same address")
 follows(PAGE, "Add a node", steps=4)
 follows(PAGE, "Replace a disk", steps=3)
 

@@ -23,20 +23,21 @@ from tests.lifetime.violation import Violation, until_none
 from trimaran.storage.base.disk import CRASH_MARKER
 
 PAGE = "recovery.md"
+DETAILS = "maintenance-details.md"
 SCRUB = commands(PAGE, "Damaged data")
 RESYNCS = commands(PAGE, "Replicas differ").splitlines()
 INSPECT = commands(PAGE, "Lost majority", without="--force")
 FORCE = commands(PAGE, "Lost majority", "--force")
-INSPECT_SHARD = commands(PAGE, "A data shard", "recover", without="--force")
-FORCE_SHARD = commands(PAGE, "A data shard", "--force")
-RETIRE_AND_BALANCE = commands(PAGE, "A data shard", "drain")
-FORCE_SHARD_0 = commands(PAGE, "Shard 0")
-COPY = commands(PAGE, "Copy a stopped node", "--create")
-UNPACK = commands(PAGE, "Copy a stopped node", "--extract")
+INSPECT_SHARD = commands(DETAILS, "A data shard", "recover", without="--force")
+FORCE_SHARD = commands(DETAILS, "A data shard", "--force")
+RETIRE_AND_BALANCE = commands(DETAILS, "A data shard", "drain")
+FORCE_SHARD_0 = commands(DETAILS, "Shard 0")
+COPY = commands(DETAILS, "Copy a stopped node", "--create")
+UNPACK = commands(DETAILS, "Copy a stopped node", "--extract")
 follows(PAGE, "Lost majority", steps=5)
-follows(PAGE, "A data shard", steps=5)
-follows(PAGE, "Shard 0", steps=5)
-follows(PAGE, "Copy a stopped node", steps=3)
+follows(DETAILS, "A data shard", steps=5)
+follows(DETAILS, "Shard 0", steps=5)
+follows(DETAILS, "Copy a stopped node", steps=3)
 
 UNAVAILABLE = r"critical: .*(cannot be sent or received|trimaran recover)"
 CLOCK_NOTICED_S = 3

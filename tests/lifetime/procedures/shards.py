@@ -5,11 +5,12 @@ from tests.lifetime.procedures.life import Life, procedure
 from tests.lifetime.procedures.members import add_node, grow_to
 from trimaran.storage.subscription_queues import is_subscription_queue
 
-PAGE = "scaling.md"
+PAGE = "membership.md"
+DETAILS = "maintenance-details.md"
 BALANCE = commands(PAGE, "Grow a cluster")
 SHOW = commands(PAGE, "See the shards")
 ASSIGN = commands(PAGE, "Families")
-ENABLE, SPLIT, MOVE = commands(PAGE, "Place shards by hand").splitlines()
+ENABLE, SPLIT, MOVE = commands(DETAILS, "Place shards by hand").splitlines()
 follows(PAGE, "Grow a cluster", steps=2)
 
 SHARDS_MAX = 4

@@ -12,7 +12,7 @@ BEFORE = commands(PAGE, "Rolling upgrade", "scrub")
 MAY_STOP = commands(PAGE, "Rolling upgrade", "may-stop")
 FINISH = commands(PAGE, "Finish the upgrade")
 follows(PAGE, "Rolling upgrade", steps=4)
-follows(PAGE, "Stop all nodes", steps=4)
+follows("compatibility.md", "Stop all nodes", steps=4)
 OLD_QUEUES = {"old-default": ({}, 0), "old-chosen": ({"retention_ms": 14 * 86_400_000}, 14 * 86_400_000)}
 """The settings of each queue before the upgrade, and its retention afterwards."""
 
