@@ -1,7 +1,7 @@
 """Take the documentation's screenshots: `make pictures`. They show only what real clients and nodes have produced.
 
-The shop's clients and its worker run for two hours of a stepped clock, on an in-memory node. The cluster's picture is
-of three node processes. The script runs in a UTS namespace, so that the clients do not report the machine's name.
+The shop's clients and its worker run for two hours of a stepped clock, on an in-memory node. The script runs in a
+UTS namespace, so that the clients do not report the machine's name.
 """
 
 from __future__ import annotations
@@ -27,7 +27,6 @@ from unittest.mock import patch
 from tests import programs
 from tests.console import browser
 from tests.monitoring.incidents import Stage, staging
-from tests.processes.nodes import LONG_TIMEOUTS, Cluster
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.settings import HttpSettings
 from trimaran.api.native.overview.flow import HISTORY
@@ -38,11 +37,7 @@ from trimaran.client.client import AsyncClient
 
 ROOT = Path(__file__).parents[2]
 PICTURES = {
-    "consumers": ("/consumers", "light"),
-    "queues": ("/queues?sort=ready&down=1", "light"),
     "overview": ("?span=2h", "light"),
-    "flow": ("/queues/orders/flow?span=2h", "dark"),
-    "messages": ("/queues/payments-dead", "light"),
     "tasks": ("/queues/crm", "light"),
     "message": ("/queues/payments-dead/messages/1", "dark"),
     "dead-letters": ("/dead-letters/payments-dead", "light"),
@@ -144,12 +139,6 @@ async def main() -> int:
             for name, (path, theme) in PICTURES.items():
                 await tab.go(f"{stage.client.url}/console{path}", theme=theme, width=WIDTH)
                 await save(tab, name)
-        async with Cluster(Path(directory), extra=LONG_TIMEOUTS) as cluster, opened.tab() as tab:
-            leader = await cluster.leader()
-            cluster.nodes[max(cluster.nodes.keys() - {leader})].kill()
-            await tab.go(f"{cluster.nodes[leader].url}/console/cluster", width=WIDTH)
-            await tab.until("/is unreachable.* for [1-9]\\d* s/.test(document.body.innerText)")
-            await save(tab, "cluster")
     return 0
 
 

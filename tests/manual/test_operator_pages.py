@@ -15,6 +15,7 @@ import aiohttp
 import pytest
 import yaml
 
+from tests.lifetime.manual import PAGES
 from tests.manual.pages import ROOT, code_blocks
 from tests.manual.site import BIN, NODES, WORKSTATION, Site
 from tests.processes.nodes import Node, free_ports
@@ -36,7 +37,7 @@ class Page:
     """The code blocks of an operator page. Tracks which of them the test has not used."""
 
     def __init__(self, name: str) -> None:
-        self.text = (ROOT / "docs" / "operate" / name).read_text()
+        self.text = PAGES[name].read_text()
         self.unused = code_blocks(self.text)
 
     def take(self, heading: str, language: str = "sh") -> str:
@@ -74,14 +75,17 @@ def site(tmp_path: Path) -> Iterator[Site]:
 async def test_operator_pages_deploy_and_operate_a_secured_cluster(site: Site) -> None:
     await deploy(site)
     await renew_certificate(site)
-    manage_quotas(site)
-    await manage_access_keys(site)
+    access = Page("access-keys.md")
+    manage_quotas(site, access)
+    await manage_access_keys(site, access)
     await monitor(site)
     apply_definitions(site)
     prepare_worker(site)
     await get_purged_queue_back(site)
-    page = Page("single-sign-on.md")
-    page.shows("Trust an issuer", site.run(page.take("Trust an issuer")))
+    access.shows("Trust an issuer", site.run(access.take("Trust an issuer")))
+    access.take("Trust an issuer", "toml")  # this and the exchange need an issuer, which the lifetime run has
+    access.take("Use a temporary key")
+    assert not access.unused
 
 
 async def deploy(site: Site) -> None:
@@ -119,9 +123,7 @@ async def deploy(site: Site) -> None:
         page.take(heading)
     page.take("Run the workers", "text")  # `prepare_worker` compares it
     assert "worker started" in page.take("Run the workers", "text")
-    assert (await get(site, f"{site.nodes[0].url}/readyz"))[1] == Page("load-balancers.md").take(
-        "nginx", "json"
-    ).strip()
+    assert (await get(site, f"{site.nodes[0].url}/readyz"))[1] == Page("tls.md").take("nginx", "json").strip()
     Page("encryption.md").shows("Check the keys", await encryption_status(site))
     assert not page.unused
 
@@ -145,25 +147,22 @@ async def renew_certificate(site: Site) -> None:
     assert (await get(site, f"{site.nodes[0].url}/healthz"))[0] == 200, "the renewal keeps the host names"
 
 
-def manage_quotas(site: Site) -> None:
-    page = Page("quotas.md")
+def manage_quotas(site: Site, page: Page) -> None:
     output = page.shows("Set a quota", site.run(page.take("Set a quota")))
     assert "0 of 100" in output
     assert "0 of 20" in output
     site.run("trimaran quotas set 'tiny-*' --queues 1; trimaran queues create tiny-a")
     page.shows("exceeded", site.run("! trimaran queues create tiny-b 2>&1"))
     site.run("trimaran quotas delete 'tiny-*'; trimaran queues delete tiny-a --yes")
-    assert not page.unused
 
 
-async def manage_access_keys(site: Site) -> None:
-    page = Page("access-keys.md")
+async def manage_access_keys(site: Site, page: Page) -> None:
     listed = page.shows("Create, list and revoke", site.run(page.take("Create, list and revoke")))
     assert "billing" in listed
     assert site.placeholders[KEY_ID] not in site.run("trimaran keys list")
     assert '"orders"' in site.run(page.take("Authenticate"))
     assert "subscriber for shop-events" in site.run(page.take("Subscribe to another team"))
-    created = site.run(page.take("Trust"))
+    created = site.run(page.take("Trusts"))
     assert "It has no secret" in created
     assert "refunds" in site.run(page.take("Edit a key").replace(KEY_ID, re.search("TRI[A-Z2-7]{17}", created)[0]))
     billing = re.search("TRI[A-Z2-7]{17}", listed)[0]
@@ -177,9 +176,10 @@ async def manage_access_keys(site: Site) -> None:
     await eventually(reports_unknown_issuer)
     site.run(f"trimaran keys revoke {re.search('TRI[A-Z2-7]{17}', created)[0]}")
     await eventually(lambda: not reports_unknown_issuer(), "every node has checked the keys again")
-    assert "rotated" in page.shows("Rotate the SNS", site.run(page.take("Rotate the SNS")))
+    details = Page("administration-details.md")
+    assert "rotated" in details.shows("Rotate the SNS", site.run(details.take("Rotate the SNS")))
     assert site.run(page.take("Configure the first key") + "stat -c %a admin.key").strip() == "600"
-    assert not page.unused
+    assert not details.unused
 
 
 async def monitor(site: Site) -> None:
@@ -208,7 +208,9 @@ async def monitor(site: Site) -> None:
     scrapes = [await get(site, f"{job['scheme']}://{to}/metrics", key) for to in job["static_configs"][0]["targets"]]
     assert [status for status, _ in scrapes] == [200, 200, 200]
     assert any('trimaran_queue_messages{queue="orders"' in text for _, text in scrapes)
-    assert not page.unused
+    for language in ("toml", "sh"):  # these need a provider and a browser
+        page.take("Set up single sign-on", language)
+    assert not [block for block in page.unused if block.language]  # the rest are indented paragraphs of a list
 
 
 def columns(output: str, first: str) -> list[str]:
@@ -227,17 +229,18 @@ def apply_definitions(site: Site) -> None:
     file.write_text(edited)
     page.shows("Delete resources", site.run(f"{page.take('Delete resources').strip()} --yes"))
 
-    page = Page("ownership.md")
     file.with_name("billing.toml").write_text(page.take("each team", "toml"))
     site.run("trimaran topics create shop-events; trimaran queues create billing-old")
     page.shows("each team", site.run("trimaran diff billing.toml --prune 2>&1 || test $? = 5"))
+    for heading in ("Write the file", "Credentials"):  # tests/definitions applies such files
+        page.take(heading, "toml")
     assert not page.unused
 
 
 def prepare_worker(site: Site) -> None:
     page = Page("deploy.md")
     _, prepare = page.take("Run the workers"), page.take("Run the workers")
-    application = code_blocks((ROOT / "docs/use/tasks-in-production.md").read_text())[0].text
+    application = code_blocks((ROOT / "docs/use/workers.md").read_text())[0].text
     (site.home(WORKSTATION) / "shop.py").write_text(application)
     page.shows("Run the workers", site.run(prepare.partition("scp ")[0]))
 

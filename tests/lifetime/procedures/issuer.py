@@ -9,12 +9,12 @@ from tests.lifetime.procedures.members import may_stop
 from tests.lifetime.violation import Violation, until_none
 from tests.lifetime.workloads import Federated
 
-PAGE = "single-sign-on.md"
+PAGE = "access-keys.md"
 TRUST = commands(PAGE, "Trust an issuer")
 EXCHANGE = commands(PAGE, "Use a temporary key")
-TRUST_UNKNOWN_ISSUER = commands("access-keys.md", "Trusts")
-CREATE_SUBSCRIBER = commands("access-keys.md", "Subscribe to another team's topic")
-EDIT = commands("access-keys.md", "Edit a key")
+TRUST_UNKNOWN_ISSUER = commands(PAGE, "Trusts")
+CREATE_SUBSCRIBER = commands(PAGE, "Subscribe to another team's topic")
+EDIT = commands(PAGE, "Edit a key")
 follows(PAGE, "Trust an issuer", steps=3)
 
 

@@ -15,8 +15,8 @@ TRY_APPLICATION = commands("deploy.md", "5. Connect an application", "APP_ID")
 MANAGE_KEYS = commands("access-keys.md", "Create, list and revoke keys")
 ROTATE_KEY = commands("access-keys.md", "Rotate a key")
 AUTHENTICATE = commands("access-keys.md", "Authenticate")
-QUOTAS = commands("quotas.md", "Set a quota")
-FIND = commands("console.md", "Finding messages")
+QUOTAS = commands("access-keys.md", "Set a quota")
+FIND = "trimaran find order-7\ntrimaran find ada@example.org --queue urgent"
 HEALTH = commands("monitoring.md", "Health checks")
 DOCTOR = commands("monitoring.md", "Find problems with doctor")
 MONITORING = [
@@ -31,8 +31,10 @@ INSPECT_DEAD_LETTERS = commands("runbooks.md", "TrimaranGivenUp", "reasons")
 REDRIVE = commands("runbooks.md", "TrimaranGivenUp", "retry")
 EXPORT = commands("definitions.md", "Configuration as code")
 PRUNE = commands("definitions.md", "Delete resources")
-(BILLING,) = (block.text for block in code_blocks(PAGES["ownership.md"].read_text()) if block.text.startswith("scope"))
-follows("load-balancers.md", "Prepare the nodes", steps=2)
+(BILLING,) = (
+    block.text for block in code_blocks(PAGES["definitions.md"].read_text()) if block.text.startswith("scope")
+)
+follows("tls.md", "Prepare the nodes", steps=2)
 
 
 @procedure(weight=0.5)
@@ -48,7 +50,7 @@ async def manage_and_monitor(life: Life) -> None:
     for block in (AUTHENTICATE, HEALTH, *MONITORING):
         await site.run(block)
     await site.run(DOCTOR, codes=(0, 1))  # the applications have dead letters
-    await site.run(FIND, {"mails": "urgent"}, codes=(0, 1))  # 1 if nothing matches
+    await site.run(FIND, codes=(0, 1))  # 1 if nothing matches
     await site.run("trimaran queues delete orders --yes")
 
 
@@ -171,7 +173,7 @@ async def _retry_and_delete_by_task(life: Life, name: str) -> None:
 
 @procedure(weight=0.5)
 async def prepare_for_load_balancer(life: Life) -> None:
-    blocks = code_blocks(PAGES["load-balancers.md"].read_text())
+    blocks = code_blocks(PAGES["tls.md"].read_text())
     (settings,) = (tomllib.loads(block.text) for block in blocks if block.language == "toml")
     for machine in life.site.members:
         machine.configure(**settings)

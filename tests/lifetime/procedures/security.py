@@ -20,7 +20,7 @@ RETIRE_CA = commands("tls.md", "Rotate the CA", "mv ")
 RESET_ADMIN_KEY = commands("recovery.md", "Lost admin key")
 CREATE_SEAL_KEY = commands("recovery.md", "Lost seal key", "keys seal-key")
 RESET_SEAL_KEY = commands("recovery.md", "Lost seal key", "--seal-key-lost")
-ROTATE_SIGNING_KEY = commands("access-keys.md", "Rotate the SNS signing key")
+ROTATE_SIGNING_KEY = commands("administration-details.md", "Rotate the SNS signing key")
 follows("tls.md", "Rotate the CA", steps=5)
 follows("recovery.md", "Lost seal key", steps=5)
 
