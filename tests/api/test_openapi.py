@@ -174,9 +174,8 @@ def test_route_without_an_example_is_an_error() -> None:
 
 
 def test_manual_describes_every_queue_and_message_route_and_its_errors() -> None:
-    page = " ".join(
-        word for path in DOCS.rglob("*.md") if path.parent.name != "reference" for word in path.read_text().split()
-    )
+    written = [path for path in DOCS.rglob("*.md") if path.parent.name != "reference" or path.stem.endswith("-details")]
+    page = " ".join(word for path in written for word in path.read_text().split())
     for path, methods in DESCRIBED["paths"].items():
         if not path.startswith(("/v1/queues", "/v1/transactions", "/send", "/receive", "/messages", "/ack", "/readyz")):
             continue
@@ -185,7 +184,7 @@ def test_manual_describes_every_queue_and_message_route_and_its_errors() -> None
         for method in methods:
             reported = [f"{method.upper()} {tail}" for tail in tails]
             assert any(re.search(re.escape(each) + r"(?![\w/{-])", page) for each in reported), (
-                f"Describe {reported[0]} in docs/use/."
+                f"Describe {reported[0]} in a guide, or on its page of details."
             )
     for code in (
         "queue_not_found",

@@ -45,6 +45,7 @@ def test_openapi_document_passes_the_linter(project: Path) -> None:
 
 
 def test_openapi_types_from_the_manuals_command_accept_ordinary_calls(project: Path) -> None:
-    (arguments,) = re.findall(r"^npx openapi-typescript http\S+ (.*)", (ROOT / "docs/use/http.md").read_text(), re.M)
+    page = (ROOT / "docs/reference/queue-details.md").read_text()
+    (arguments,) = re.findall(r"^npx openapi-typescript http\S+ (.*)", page, re.M)
     run(project, "openapi-typescript", "openapi.json", *arguments.split())
     run(project, "tsc", "--strict", "--noEmit", "--skipDefaultLibCheck", "--module", "nodenext", "calls.ts")

@@ -1,4 +1,4 @@
-"""The samples of docs/use/retries.md run, and its table of defaults agrees with the code."""
+"""The samples of docs/use/failed-messages.md run, and the default retries in the manual are those of the code."""
 
 import re
 import shlex
@@ -20,19 +20,20 @@ from trimaran.storage.settings import Backoff, QueueSettings
 from trimaran.tasks import retries
 from trimaran.tasks.queue_setup import DEFAULT_QUEUE_SETTINGS
 
-PAGE = "retries.md"
+PAGE = "failed-messages.md"
+DETAILS = "queue-details.md"
 QUEUE_ATTEMPTS = QueueSettings().attempts_max
 
 
-def table(heading):
+def table(page, heading):
     """Return the cells of the first table under a heading, by row, with the header first."""
-    text = re.search(r"(^\|.*\n)+", read_page(PAGE).partition(f"## {heading}\n")[2], re.MULTILINE)[0]
+    text = re.search(r"(^\|.*\n)+", read_page(page).partition(f"## {heading}\n")[2], re.MULTILINE)[0]
     return [line.strip("| ").split(" | ") for line in text.splitlines() if not line.startswith("|-")]
 
 
 def defaults(name):
     """Return the attempts, first delay, growth, longest delay and jitter in the one row that has `name`."""
-    (row,) = [row for row in table("Defaults") if name in row[0].partition("](#celery")[0]]
+    (row,) = [row for row in table(DETAILS, "Default retries") if name in row[0]]
     return row[1:6]
 
 
@@ -90,7 +91,7 @@ async def test_retry_defaults_of_a_python_handler_are_those_of_the_code():
 
 def test_retry_timeouts_of_requests_are_those_of_the_code():
     typescript_s = typescript_ms("settings.ts", r"options.retryTimeoutMs \?\?") / 1000
-    (limit,) = [row[-1] for row in table("Retries of a request") if row[0] == "The limit"]
+    (limit,) = [row[-1] for row in table(DETAILS, "Attempts and delays") if "`retry_timeout`" in row[-1]]
     assert re.findall(r"(\d+) seconds", limit) == [f"{RETRY_TIMEOUT_S:g}", f"{typescript_s:g}"]
 
 
@@ -132,7 +133,7 @@ def test_retries_docs_commands_give_the_delays_that_the_page_shows(client):
         settings = QueueSettings(backoff=Backoff(**backoff))
         return [duration(backoff_ms(settings, attempt, 1, 2) / 1000) for attempt in range(1, 6)]
 
-    assert delays(backoffs[1] | {"jitter_percent": 0}) == table("Wait between attempts")[1][1:]
+    assert delays(backoffs[1] | {"jitter_percent": 0}) == table(PAGE, "Wait between attempts")[1][1:]
     assert delays(backoffs[2]) == ["30 s"] * 5
 
 

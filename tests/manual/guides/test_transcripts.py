@@ -4,8 +4,10 @@ import json
 
 import pytest
 
+from tests.manual.guides.runner import blocks
 from tests.manual.guides.transcripts import Terminal, is_shown, steps
 from trimaran.client.codec import Unlabelled
+from trimaran.testing import InMemoryCluster
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.needs("curl")]
 
@@ -22,12 +24,10 @@ def check(page, client, folder):
     "page",
     [
         "queues.md",
-        "http.md",
         "ordering.md",
-        "dead-letters.md",
         "transactions.md",
         "message-lifetime.md",
-        "lost-consumers.md",
+        "../reference/python-details.md",
         "../reference/writing-a-client.md",
     ],
 )
@@ -35,13 +35,26 @@ def test_guide_commands_print_the_shown_output(page, client, tmp_path):
     check(page, client, tmp_path)
 
 
-def test_guide_to_inspecting_prints_the_shown_output(client, tmp_path):
+def test_guide_to_queues_sends_with_an_access_key(tmp_path):
+    (command,) = blocks("queues.md", "sh", "Use an access key")
+    with InMemoryCluster(grants=["producer:orders"]) as client:
+        orders = client.queue("orders").create()
+        Terminal(client.url, tmp_path).run(command, TRIMARAN_KEY=client.application_key)
+        assert orders.info()["ready"] == 1
+
+
+def test_details_of_queues_print_the_shown_output(client, tmp_path):
+    client.queue("orders").create()
+    check("../reference/queue-details.md", client, tmp_path)
+
+
+def test_guide_to_failed_messages_prints_the_shown_output(client, tmp_path):
     crm = client.queue("crm").create()
     call = {"task": "sync_crm", "arguments": {"customer": 4200, "fields": ["email"]}}
     client.request("POST", "/v1/queues/crm/messages", {"body": json.dumps(call)})
     crm.receive_batch()[0].nack("ConnectionError('the CRM refused the update')", delay=600)
     crm.send(Unlabelled(json.dumps({"task": "send_reminder", "arguments": {"customer": 4200}})), delay=3600)
-    check("inspecting.md", client, tmp_path)
+    check("failed-messages.md", client, tmp_path)
 
 
 def test_guide_to_troubleshooting_prints_the_shown_output(client, tmp_path):
@@ -50,4 +63,4 @@ def test_guide_to_troubleshooting_prints_the_shown_output(client, tmp_path):
     client.queue("videos").create().send("launch.mov")
     client.request("POST", "/v1/queues/videos/receive", {"consumer": "encoder-7"})
     client.advance_time(301)
-    check("troubleshooting.md", client, tmp_path)
+    check("../troubleshooting/symptoms.md", client, tmp_path)

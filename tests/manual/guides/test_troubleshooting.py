@@ -1,4 +1,4 @@
-"""Provokes the errors that docs/use/troubleshooting.md quotes, on real nodes, and compares their texts."""
+"""Provokes the errors that docs/troubleshooting/symptoms.md quotes, on real nodes, and compares their texts."""
 
 import asyncio
 import os
@@ -28,7 +28,7 @@ from trimaran.tasks import App
 from trimaran.testing import InMemoryCluster
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.needs("curl")]
-PAGE = "troubleshooting.md"
+PAGE = "../troubleshooting/symptoms.md"
 VARYING = {
     r"127\.0\.0\.1:\d+": "127.0.0.1:7700",
     r"TRI[A-Z0-9]{17}": "TRIABCDEFGHIJKLMNOPQ",
