@@ -42,8 +42,8 @@ def test_home_page_has_the_sample_of_the_readme():
     assert sample in (ROOT / "docs/index.md").read_text(encoding="utf-8")
 
 
-def test_examples_page_links_to_every_example():
-    page = (ROOT / "docs/start/examples.md").read_text(encoding="utf-8")
+def test_tutorial_links_to_every_example():
+    page = (ROOT / "docs/start/quickstart.md").read_text(encoding="utf-8")
     names = [path.name for path in (ROOT / "examples").glob("[a-z]*")]
     assert len(names) > 5
     assert [name for name in names if f"](../../examples/{name}" not in page] == []

@@ -82,7 +82,7 @@ async def secured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
 async def deploy(example: str, capsys: pytest.CaptureFixture[str]) -> dict[str, str]:
     """Apply an example's definitions, create the keys that the manual lists, and return them by program."""
     assert not await asyncio.to_thread(trimaran, ["apply", str(ROOT / "examples" / example / "queues.toml")])
-    page, keys = (ROOT / "docs/start/examples.md").read_text(encoding="utf-8"), {}
+    page, keys = (ROOT / "examples/README.md").read_text(encoding="utf-8"), {}
     for program, grants in re.findall(rf"^\| `{example}\.(\w+)` .* `(--grant .*)` \|$", page, re.MULTILINE):
         assert not await asyncio.to_thread(trimaran, ["keys", "create", *grants.split()])
         keys[program] = created_key(capsys.readouterr().out)

@@ -20,7 +20,8 @@ from trimaran import Client, NotFound
 from trimaran.cli.local_cluster import RAFT_PORT_OFFSET, READY_S
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-TUTORIAL = (ROOT / "docs/start/quickstart.md").read_text(encoding="utf-8")
+TUTORIAL = (ROOT / "docs/start/quickstart.md").read_text(encoding="utf-8").partition("## In your Compose file")[0]
+"""The part that needs no Docker. tests/containers runs the rest."""
 FIRST_PORT = 7700
 STEP_S = 300
 """Timeout for one block of commands. The tutorial's load runs for about a minute."""
@@ -38,6 +39,17 @@ VARYING = {
     r"─+": "─",
 }
 """The parts of an output that differ between runs, and their masks."""
+FROZEN_NODE = (
+    ('kill -STOP -- -{group}; trimaran send orders "a spare sail"', "sent message 4 to orders"),
+    (
+        "trimaran doctor",
+        "warning: n2 is unreachable: if one more node fails, the cluster becomes unavailable, since TIME\n"
+        "Start any stopped node, and check its log for the cause. n2: timed out. Do not stop another node meanwhile.",
+    ),
+    ("kill -CONT -- -{group}; trimaran receive orders --ack --body --url http://127.0.0.1:7701", "a spare sail"),
+    ("trimaran doctor", "No problems found."),
+)
+"""The longer outage that the tutorial suggests, as commands with their output."""
 _WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -165,7 +177,7 @@ def test_readme_figures_are_those_of_the_performance_page() -> None:
 
 @pytest.mark.slow
 def test_examples_page_shows_the_output_of_its_first_example(trimaran_client, capsys) -> None:
-    command, shown, *_ = code_blocks((ROOT / "docs/start/examples.md").read_text(encoding="utf-8"))
+    command, shown, *_ = code_blocks((ROOT / "examples/README.md").read_text(encoding="utf-8"))
     assert command.text.split()[-1] == topic_with_filters.__name__
     topic_with_filters.main()
     assert capsys.readouterr().out.endswith(shown.text)
@@ -201,14 +213,12 @@ def test_tutorial_prints_what_it_shows(reader: Reader) -> None:
     assert start == "make run\n"
     assert "\n".join(masked(welcome.strip("…\n"))) in "\n".join(masked(reader.screen("cluster")))
     groups = dict(re.findall(r"(n\d) .* process group (\d+)", reader.screen("cluster")))
-    killed = ""
-    terms = []
+    killed, term = "", 0
 
     for commands, shown in steps:
         if not commands:
             assert masked(shown.replace("n3", killed)) == masked(reader.screen("cluster"))[-2:]
             groups |= dict(re.findall(r"(n\d) now runs as process group (\d+)", reader.screen("cluster")))
-            reader.own_values["-7792"] = f"-{groups['n2']}"
             continue
         if "redrive start" in commands:
             page = reader.browse("/console/dead-letters")
@@ -220,12 +230,11 @@ def test_tutorial_prints_what_it_shows(reader: Reader) -> None:
                 eventually_blocking(lambda: has_numbers(client), "the load has begun")
             killed, term = leader_and_term(reader.type("trimaran cluster"))
             assert "Running" in reader.type("jobs"), "the load has not ended"
-            terms = [term]
             reader.own_values["-7793"] = f"-{groups[killed]}"
         assert set(re.findall(r"kill .* (\S+)", commands)) <= set(reader.own_values), "only our nodes get signals"
-        output = reader.follow(commands, shown)
-        if commands == "trimaran cluster\n":
-            terms.append(leader_and_term(output)[1])
+        reader.follow(commands, shown)
 
-    before, after = terms
-    assert after > before, "the kill has caused an election"
+    in_sync = dict(steps)["trimaran cluster\n"]
+    assert leader_and_term(reader.follow("trimaran cluster", in_sync))[1] > term, "the kill has caused an election"
+    for commands, shown in FROZEN_NODE:
+        reader.follow(commands.format(group=groups["n2"]), shown)

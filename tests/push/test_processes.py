@@ -214,8 +214,9 @@ async def test_validator_of_aws_accepts_https_deliveries_to_a_boto3_subscription
 
 async def test_push_guide_shows_the_output_and_the_request_of_its_commands(tmp_path, hook):
     page = (ROOT / "docs/use/push.md").read_text().replace("http://localhost:8000", hook.url)
-    first, output, request, *others = code_blocks(page)
-    script = "".join(block.text for block in (first, *others) if block.language == "sh")
+    blocks = code_blocks(page)
+    output, (request,) = blocks[1], (block for block in blocks if block.language == "http")
+    script = "".join(block.text for block in blocks if block.language == "sh")
     async with Cluster(tmp_path, 1, (*ALLOW, *LONG_TIMEOUTS)) as cluster:
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         environment = os.environ | {"TRIMARAN_URL": cluster.nodes["n1"].url, "PATH": path, "HOME": str(tmp_path)}
@@ -233,13 +234,13 @@ async def test_push_guide_shows_the_output_and_the_request_of_its_commands(tmp_p
         assert post.headers[name] == value or name.startswith("webhook-")
 
 
-async def test_first_webhook_page_works_as_written(tmp_path):
+async def test_push_guide_endpoint_verifies_sent_and_scheduled_messages(tmp_path):
     (port,), log = free_ports(1), tmp_path / "hook.log"
-    page = (ROOT / "docs/start/webhooks.md").read_text().replace("8000", str(port))
-    create, created, program, _, send, sent, verified, schedule, scheduled = (block.text for block in code_blocks(page))
+    page = (ROOT / "docs/use/push.md").read_text().replace("8000", str(port))
+    create, created, program, _, send, sent, verified, *_ = (block.text for block in code_blocks(page))
 
     def masked(output):
-        return re.sub(r"whsec_\S+|\d+ ms|message \d|\d{4}-[\d:.T-]+Z", "…", output)
+        return re.sub(r"whsec_\S+|\d+ ms|message \d", "…", output)
 
     async def shell(script):
         process = await asyncio.create_subprocess_exec(
@@ -264,8 +265,9 @@ async def test_first_webhook_page_works_as_written(tmp_path):
             )
         try:
             await eventually(partial(has_printed, "Running on"), "the handler listens")
-            assert masked(await shell(send + schedule)) == masked(sent + scheduled)
-            await shell("trimaran send mails 'one sloop'\n" + schedule.replace('--cron "* * * * *"', "--every 1s"))
+            assert masked(await shell(send)) == masked(sent)
+            await shell("trimaran send mails 'one sloop'")
+            await shell("""trimaran schedules set digest mails '{"subject": "Digest"}' --every 1s --overlap skip""")
             texts = (*verified.splitlines(), "one sloop", "Digest")
             await eventually(partial(has_printed, *texts), "all are verified")
         finally:

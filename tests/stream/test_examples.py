@@ -1,4 +1,4 @@
-"""The examples in docs/use/streams.md, in Node.js and in Chromium."""
+"""The examples in docs/use/streams.md and examples/stream, in Node.js and in Chromium."""
 
 import asyncio
 import json
@@ -31,9 +31,9 @@ pytestmark = pytest.mark.extended
 
 __all__ = ["chromium"]
 
-SCRIPT, CLIENT, PAGE = (
-    block.text for block in code_blocks((ROOT / "docs/use/streams.md").read_text()) if block.language in ("js", "html")
-)
+(SCRIPT,) = (block.text for block in code_blocks((ROOT / "docs/use/streams.md").read_text()) if block.language == "js")
+CLIENT = (ROOT / "examples/stream/stream.mjs").read_text()
+PAGE = (ROOT / "examples/stream/orders.html").read_text()
 KEY = "TRIBROWSERBROWSER001"
 PRELUDE = """
 import { once } from "node:events";

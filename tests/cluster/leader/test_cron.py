@@ -33,7 +33,7 @@ def runs(cron: str, zone: str, after: str, count: int) -> list[str]:
 
 
 def test_documented_examples_are_correct() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "use" / "schedules.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "reference" / "routing-details.md").read_text()
     rows = re.findall(r"^\| `(.+?)` \| (\S+) \| (.+?) \| (.+?) \|$", page, re.M)
     assert len(rows) == 7
     for cron, zone, after, fires in rows:

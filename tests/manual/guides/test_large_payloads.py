@@ -1,4 +1,4 @@
-"""The programs of docs/use/large-payloads.md, with the S3 server of the backup tests."""
+"""The programs for large payloads in docs/use/recipes.md, with the S3 server of the backup tests."""
 
 import json
 import runpy
@@ -11,7 +11,8 @@ import pytest
 from tests.manual.guides.runner import blocks
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes]
-PAGE = "large-payloads.md"
+PAGE = "recipes.md"
+DETAILS = "../reference/routing-details.md"
 PAYLOAD = bytes(range(256)) * 4096 + b"!"
 """One byte more than a body may have."""
 
@@ -92,7 +93,7 @@ def test_large_payload_that_is_missing_or_in_another_bucket_is_dead_lettered(pay
 
 
 def test_extended_client_shares_a_queue_with_native_programs(client, programs, payloads, scans):
-    sample = blocks(PAGE, "python", "AWS's extended client")[0].replace("http://127.0.0.1:7700", client.url)
+    sample = blocks(DETAILS, "python", "AWS's extended client")[0].replace("http://127.0.0.1:7700", client.url)
     assert programs.run("-c", sample) == "5000000\n"
     assert (scans.peek(), len(keys(payloads))) == ([], 1)
 
@@ -103,7 +104,7 @@ def test_extended_client_shares_a_queue_with_native_programs(client, programs, p
 
 
 def test_large_payload_consumer_reads_the_legacy_pointer_and_other_producers_bodies(client, programs, payloads, scans):
-    setup = blocks(PAGE, "python", "AWS's extended client")[0].partition("sqs.send_message")[0]
+    setup = blocks(DETAILS, "python", "AWS's extended client")[0].partition("sqs.send_message")[0]
     send = "sqs.use_legacy_attribute = True\nsqs.send_message(QueueUrl=url, MessageBody='x' * 300_000)"
     programs.run("-c", setup.replace("http://127.0.0.1:7700", client.url) + send)
     assert [len(each) for each in process_next(payloads, scans)] == [300_000]

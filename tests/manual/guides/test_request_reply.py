@@ -1,4 +1,4 @@
-"""The programs of docs/use/request-reply.md."""
+"""The programs for request-reply in docs/use/recipes.md and docs/reference/routing-details.md."""
 
 import json
 import re
@@ -20,7 +20,16 @@ from trimaran.client.background import in_background
 
 pytestmark = pytest.mark.slow
 
-PAGE = "request-reply.md"
+PAGE = "recipes.md"
+DETAILS = "../reference/routing-details.md"
+
+
+@pytest.fixture
+def programs(programs):
+    """Add the programs for larger replies."""
+    for text in blocks(DETAILS, "python", "Larger replies"):
+        (programs.folder / text.split()[1]).write_text(text)
+    return programs
 
 
 @pytest.fixture
@@ -131,7 +140,7 @@ def test_large_replies_reach_their_own_threads_and_their_queue_deletes_itself(cl
 @pytest.mark.extended
 @pytest.mark.processes
 async def test_request_reply_programs_work_with_the_documented_grants(programs, tmp_path_factory):
-    rows = re.findall(r"^\| (Re\w+) \| `(.*)` \| `(.*)` \|$", (ROOT / "docs/use" / PAGE).read_text(), re.MULTILINE)
+    rows = re.findall(r"^\| (Re\w+) \| `(.*)` \| `(.*)` \|$", (ROOT / "docs/use" / DETAILS).read_text(), re.MULTILINE)
     documented = {side: grants for side, *grants in rows}
     async with Cluster(tmp_path_factory.mktemp("node"), 1) as cluster:
         url = cluster.nodes["n1"].url

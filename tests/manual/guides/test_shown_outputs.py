@@ -29,7 +29,7 @@ def words(output):
     return _TIME.sub("…", output).replace("─", "").split()
 
 
-@pytest.mark.parametrize(("page", "count"), [("sqs.md", 2), ("sns.md", 1)])
+@pytest.mark.parametrize(("page", "count"), [("sqs.md", 3)])
 def test_aws_guide_shows_the_output_of_its_programs(client, capsys, page, count):
     variables, compared = {}, 0
     for block, shown in samples(page, "python"):
@@ -42,7 +42,7 @@ def test_aws_guide_shows_the_output_of_its_programs(client, capsys, page, count)
 
 
 @pytest.mark.needs("curl")
-@pytest.mark.parametrize(("page", "count"), [("topics.md", 4), ("filters.md", 1), ("schedules.md", 1)])
+@pytest.mark.parametrize(("page", "count"), [("topics.md", 3), ("schedules.md", 1)])
 def test_routing_guide_shows_the_output_of_its_commands(client, capsys, page, count):
     compared = 0
     for block, shown in samples(page, "sh"):

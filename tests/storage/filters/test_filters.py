@@ -1,4 +1,4 @@
-"""The filter language as docs/use/filters.md describes it, invalid filters, explanations and cost limits."""
+"""The filter language as the manual describes it, invalid filters, explanations and cost limits."""
 
 import json
 import re
@@ -19,7 +19,7 @@ from trimaran.storage.filters.filter import Filter, FilterScope
 from trimaran.storage.filters.value_tests import _LOWERCASE_OF, fold
 from trimaran.storage.properties import AttributeType
 
-PAGE = (Path(__file__).parents[3] / "docs" / "use" / "filters.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs" / "reference" / "routing-details.md").read_text()
 FURTHER_EXAMPLES = Path(__file__).with_name("examples.md").read_text()
 HEADER = re.compile(r"\| filter \| (attributes|body|refused at) \|")
 ROW = re.compile(r"\| `(.+?)` \| (?:`(.+?)`|the filter) \| (.+) \|")
@@ -80,18 +80,10 @@ def test_docs_invalid_filter_examples(policy: str, position: str, reason: str) -
 
 
 def test_docs_state_the_limits() -> None:
-    reported = set(map(int, re.findall(r"^\| (\d+) \|", PAGE, re.M)))
-    assert reported == {
-        limits.FILTER_BYTES_MAX,
-        limits.FILTER_KEYS_MAX,
-        limits.FILTER_COMBINATIONS_MAX,
-        limits.FILTER_NESTING_MAX,
-        limits.FILTER_TEXT_CHARACTERS_MAX,
-        limits.FILTER_NUMBER_CHARACTERS_MAX,
-        limits.FILTER_STARS_MAX,
-    }
+    """The other limits of filters are on the page that is generated from the code."""
     for limit in (
         BRACKETS_MAX,
+        limits.FILTER_NUMBER_CHARACTERS_MAX,
         limits.FILTER_BODY_DIGITS_MAX,
         limits.FILTER_STEPS_MAX,
     ):

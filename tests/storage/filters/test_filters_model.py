@@ -1,4 +1,4 @@
-"""Compares filters with a naive interpreter that follows docs/use/filters.md literally."""
+"""Compares filters with a naive interpreter that follows docs/reference/routing-details.md literally."""
 
 import fnmatch
 import ipaddress

@@ -50,14 +50,16 @@ def test_patterns(pattern: str, fits: list[str], does_not: list[str]) -> None:
 
 
 def test_docs_pattern_examples() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "use" / "filters.md").read_text()
+    docs = Path(__file__).parents[3] / "docs"
+    page = (docs / "use/topics.md").read_text()
     rows = re.findall(r"^\| `([^`]+)` \| ((?:`[^`]+` )+)\| ((?:`[^`]+` )*)\|$", page.partition("## Patterns")[2], re.M)
     assert len(rows) == 5
     for pattern, fit, do_not in rows:
         compiled = Pattern(pattern)
         assert all(compiled.matches(key) for key in re.findall("`(.+?)`", fit))
         assert not any(compiled.matches(key) for key in re.findall("`(.+?)`", do_not))
-    assert f"{ROUTING_CHARACTERS_MAX} characters and {ROUTING_WORDS_MAX} words" in page
+    details = (docs / "reference/routing-details.md").read_text()
+    assert f"{ROUTING_CHARACTERS_MAX} characters and {ROUTING_WORDS_MAX} words" in details
 
 
 @pytest.mark.parametrize(
