@@ -588,11 +588,11 @@ async def test_unavailable_cluster_returns_a_retryable_error(aws: Aws) -> None:
 
 @pytest.mark.slow
 async def test_documentation_example_works(aws: Aws) -> None:
-    page = (Path(__file__).parents[2] / "docs/use/sns.md").read_text()
-    code = page.partition("```python\n")[2].partition("```")[0]
+    page = (Path(__file__).parents[2] / "docs/use/sqs.md").read_text()
+    code = page.partition("\n## Publish with SNS\n")[2].partition("```python\n")[2].partition("```")[0]
     assert "http://127.0.0.1:7700" in code
     code = code.replace("http://127.0.0.1:7700", f"http://127.0.0.1:{aws.sns.gateway.port}")
-    await asyncio.to_thread(exec, compile(code, "docs/use/sns.md", "exec"), {})
+    await asyncio.to_thread(exec, compile(code, "docs/use/sqs.md", "exec"), {})
     assert await aws.bodies("invoices") == ["one sloop"]
 
 

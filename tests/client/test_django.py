@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.pages import NODES, read_page
+from tests.client.framework_pages import read_section
+from tests.client.pages import NODES
 from trimaran.testing import InMemoryCluster, TestClient
 
 pytestmark = pytest.mark.slow
@@ -133,7 +134,7 @@ def test_django_docs_samples_run(tmp_path: Path) -> None:
 
 
 def run_scenario(client: TestClient, directory: Path) -> None:
-    page = read_page("django.md")
+    page = read_section("django-and-fastapi.md", "Django")
     settings, tasks, use, outcome, later, options, tests = re.findall(
         r"```python\n(.*?)```", page.replace(NODES, client.url), re.DOTALL
     )

@@ -15,8 +15,8 @@ from dramatiq.common import current_millis
 from dramatiq.errors import QueueJoinTimeout
 from dramatiq.results import ResultFailure, ResultMissing, Results, ResultTimeout
 
+from tests.client.framework_pages import open_shop
 from tests.client.odd_values import NOT_FINITE, PLAIN, has_only, values
-from tests.client.pages import open_shop
 from tests.waiting import eventually_blocking
 from trimaran import AccessDenied, Full, Queue, Unavailable
 from trimaran.adapters.payloads import from_body, from_note, to_body, to_note
@@ -47,7 +47,7 @@ def client() -> Iterator[TestClient]:
 def test_dramatiq_docs_samples_run(
     client: TestClient, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    shop, others = open_shop("dramatiq.md", client.url, monkeypatch)
+    shop, others = open_shop("dramatiq", client.url, monkeypatch)
     variables: dict[str, Any] = {}
     with worker(shop.broker):
         exec(others, variables)
@@ -68,7 +68,7 @@ def test_dramatiq_docs_samples_run(
 def test_dramatiq_failure_is_retried_and_then_dead_lettered(
     client: TestClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shop, _ = open_shop("dramatiq.md", client.url, monkeypatch)
+    shop, _ = open_shop("dramatiq", client.url, monkeypatch)
     tries = list[int]()
 
     @dramatiq.actor(max_retries=1, min_backoff=1, max_backoff=2)
@@ -98,7 +98,7 @@ def test_dramatiq_failure_is_retried_and_then_dead_lettered(
 def test_dramatiq_consumer_releases_unprocessed_messages_on_close(
     client: TestClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shop, _ = open_shop("dramatiq.md", client.url, monkeypatch)
+    shop, _ = open_shop("dramatiq", client.url, monkeypatch)
     for _ in range(3):
         shop.greet.send("Ann")
     consumer = shop.broker.consume("default", prefetch=2, timeout=TIMEOUT_MS)
@@ -111,14 +111,14 @@ def test_dramatiq_consumer_releases_unprocessed_messages_on_close(
 
 
 def test_dramatiq_actors_import_without_a_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    shop, _ = open_shop("dramatiq.md", "http://127.0.0.1:1", monkeypatch)
+    shop, _ = open_shop("dramatiq", "http://127.0.0.1:1", monkeypatch)
     assert shop.broker.get_declared_queues() == {"default"}
 
 
 @pytest.fixture
 def broker(client: TestClient, monkeypatch: pytest.MonkeyPatch) -> Iterator[TrimaranBroker]:
     monkeypatch.setattr("trimaran.adapters.intake.REVIEW_INTERVAL_S", 0.02)
-    shop, _ = open_shop("dramatiq.md", client.url, monkeypatch)
+    shop, _ = open_shop("dramatiq", client.url, monkeypatch)
     yield shop.broker
     shop.broker.close()
 

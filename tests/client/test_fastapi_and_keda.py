@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import pytest
 import yaml
 
-from tests.client.pages import read_page
+from tests.client.framework_pages import read_section
 from trimaran import Unavailable
 from trimaran.testing import InMemoryCluster
 
@@ -44,7 +44,8 @@ async def ask(web: Any, method: str, path: str, content: Any = None) -> tuple[in
 async def test_fastapi_docs_samples_run(monkeypatch: pytest.MonkeyPatch) -> None:
     async with InMemoryCluster() as client:
         monkeypatch.setenv("TRIMARAN_URL", client.url)
-        module, other = re.findall(r"```python\n(.*?)```", read_page("fastapi.md"), re.DOTALL)
+        section = read_section("django-and-fastapi.md", "FastAPI")
+        module, other = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
         shop = ModuleType("shop")
         monkeypatch.setitem(sys.modules, "shop", shop)
         exec(module, vars(shop))
@@ -66,7 +67,7 @@ async def test_fastapi_docs_samples_run(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_keda_docs_trigger_reads_the_backlog() -> None:
-    (program,) = re.findall(r"```yaml\n(.*?)```", read_page("keda.md"), re.DOTALL)
+    (program,) = re.findall(r"```yaml\n(.*?)```", read_section("other-tools.md", "KEDA"), re.DOTALL)
     scaled, _ = yaml.safe_load_all(program)
     (trigger,) = scaled["spec"]["triggers"]
     url = urlsplit(trigger["metadata"]["url"])

@@ -14,10 +14,10 @@ from trimaran.adapters.versions import OLDEST, warn_if_too_old
 
 ADAPTERS = {
     "celery": ("celery.md", "import trimaran.kombu; trimaran.kombu.patch_celery_worker()"),
-    "django-tasks": ("django.md", "import trimaran.adapters.django_api"),
-    "dramatiq": ("dramatiq.md", "import trimaran.dramatiq"),
+    "django-tasks": ("django-and-fastapi.md", "import trimaran.adapters.django_api"),
+    "dramatiq": ("dramatiq-and-taskiq.md", "import trimaran.dramatiq"),
     "kombu": ("celery.md", "import trimaran.kombu"),
-    "taskiq": ("taskiq.md", "import trimaran.taskiq"),
+    "taskiq": ("dramatiq-and-taskiq.md", "import trimaran.taskiq"),
 }
 
 

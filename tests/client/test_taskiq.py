@@ -18,8 +18,8 @@ from taskiq.exceptions import SendTaskError
 from taskiq.kicker import AsyncKicker
 from taskiq.serializers import PickleSerializer
 
+from tests.client.framework_pages import open_shop
 from tests.client.odd_values import NOT_FINITE, NOT_JSON, PLAIN, has_only, values
-from tests.client.pages import open_shop
 from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.adapters.payloads import ResultNotStored
 from trimaran.client.errors import AccessDenied, TaskFailed
@@ -52,7 +52,7 @@ async def worker(broker: Any) -> AsyncIterator[None]:
 async def test_taskiq_docs_samples_run(
     client: AsyncTestClient, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    shop, others = open_shop("taskiq.md", client.url, monkeypatch)
+    shop, others = open_shop("taskiq", client.url, monkeypatch)
     variables: dict[str, Any] = {}
     exec(others.replace("await broker.shutdown()", ""), variables)
 

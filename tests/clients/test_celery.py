@@ -1,4 +1,4 @@
-"""Celery on kombu's SQS transport, set up as in docs/use/celery.md, while its node fails; and kombu without Celery."""
+"""Celery on kombu's SQS transport, set up as in the manual, while its node fails; and kombu without Celery."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def documented_app(
         '"wait_time_seconds": 10': '"wait_time_seconds": 1',
         '"read_timeout": 35': '"read_timeout": 3.5',
     }
-    settings, correction = balancer.samples("celery.md", "Using the SQS transport", changes)
+    settings, correction = balancer.samples("other-tools.md", "Celery's SQS transport", changes)
     (directory / "shop.py").write_text(WORKER_PREAMBLE + settings + correction + more)
     for name, value in (balancer.environment(key) | {"PYTHONPATH": str(directory)}).items():
         monkeypatch.setenv(name, value)

@@ -128,7 +128,8 @@ class Site:
 
     def differs(self, listed_as, **outcomes):
         """Return this broker's outcome. The manual's list of differences must contain `listed_as`."""
-        assert listed_as in read_page("celery.md").partition("\n## Differences from Redis")[2].partition("\n## ")[0]
+        page = read_page("integration-details.md")
+        assert listed_as in page.partition("\n### Differences from Redis")[2].partition("\n#")[0]
         return outcomes[self.kind]
 
 

@@ -1,4 +1,4 @@
-"""The sample of docs/use/sqs-consumer.md behind HAProxy, while the node with its long poll is killed or frozen."""
+"""The manual's sqs-consumer sample behind HAProxy, while the node with its long poll is killed or frozen."""
 
 from __future__ import annotations
 
@@ -32,9 +32,7 @@ MORE_OPTIONS = (
 def program(balancer: Balancer, queue: str) -> str:
     """Return the page's sample, with the handler and the producer of story.mjs."""
     changes = {"/orders": f"/{queue}", "// …": "story.handle(message);", "batchSize:": f"{MORE_OPTIONS} batchSize:"}
-    (sample,) = balancer.samples(
-        "sqs-consumer.md", "sqs-consumer and the AWS SDK for JavaScript", SHORTER_TIMES | changes
-    )
+    (sample,) = balancer.samples("other-tools.md", "sqs-consumer", SHORTER_TIMES | changes)
     return f"""
         import * as story from "./story.mjs";
         {sample}

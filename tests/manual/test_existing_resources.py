@@ -99,9 +99,12 @@ def test_check_rejects_a_sample_that_resets_a_queue(trimaran_client, sample):
         check_page(trimaran_client, f"```\n{sample}\n```")
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/use/sns.md", "docs/use/sqs.md"])
-def test_first_program_keeps_existing_resources(trimaran_client, page):
-    program = next(block.text for block in code_blocks((ROOT / page).read_text()) if block.language == "python")
+@pytest.mark.parametrize(
+    ("page", "heading"), [("README.md", None), ("docs/use/sqs.md", None), ("docs/use/sqs.md", "Publish with SNS")]
+)
+def test_first_program_keeps_existing_resources(trimaran_client, page, heading):
+    blocks = code_blocks((ROOT / page).read_text())
+    program = next(block.text for block in blocks if block.language == "python" and heading in (None, block.heading))
     program = program.replace(NODES, trimaran_client.url).replace("http://127.0.0.1:7700", trimaran_client.url)
     assert_keeps_existing(trimaran_client, lambda: exec(program, {}))
 

@@ -1,4 +1,4 @@
-// A producer and a message handler for the sample of docs/use/sqs-consumer.md, which test_npm.py joins with this module.
+// A producer and a message handler for the sample of docs/use/other-tools.md, which test_npm.py joins with this module.
 
 import { once } from "node:events";
 import { SendMessageBatchCommand, SendMessageCommand } from "@aws-sdk/client-sqs";

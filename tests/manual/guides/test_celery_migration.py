@@ -1,4 +1,4 @@
-"""The samples of docs/use/celery-migration.md, with a real Redis, RabbitMQ, Flower and Sentry SDK."""
+"""The manual's samples for moving Celery, with a real Redis, RabbitMQ, Flower and Sentry SDK."""
 
 import configparser
 import json
@@ -25,7 +25,7 @@ from tests.processes.servers import accepts, running_redis
 from tests.waiting import WAIT_TIMEOUT_S
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes]
-PAGE = "celery-migration.md"
+PAGE = "celery.md"
 SHOP = """
 from celery import Celery
 
@@ -204,7 +204,7 @@ def test_flower_and_sentry_report_a_failed_task_and_the_metric_counts_the_backlo
 def test_airflow_settings_reach_the_cluster_without_an_import(programs, client):
     """Airflow is too large for a test dependency, so this passes the settings to Celery as Airflow does."""
     parser = configparser.ConfigParser()
-    parser.read_string(localized(blocks(PAGE, "ini")[0], client))
+    parser.read_string(localized(blocks("../reference/integration-details.md", "ini")[0], client))
     settings = json.loads(parser["celery"]["extra_celery_config"]) | {
         "broker_url": parser["celery"]["broker_url"],
         "broker_transport_options": dict(parser["celery_broker_transport_options"]),
