@@ -31,94 +31,64 @@ nav:
   - Home: index.md
   - Start:
       - start/quickstart.md
-      - start/webhooks.md
-      - start/docker.md
-      - start/examples.md
       - start/concepts.md
       - start/guarantees.md
       - start/comparison.md
   - Use:
       - Queues:
           - use/queues.md
-          - use/http.md
           - use/ordering.md
-          - use/retries.md
-          - use/dead-letters.md
-          - use/inspecting.md
-          - use/batches.md
+          - use/failed-messages.md
           - use/message-lifetime.md
           - use/transactions.md
-          - use/lost-consumers.md
-          - use/troubleshooting.md
-      - Messaging patterns:
+          - use/batches.md
+      - Routing and delivery:
           - use/topics.md
-          - use/filters.md
           - use/schedules.md
           - use/push.md
           - use/streams.md
-          - use/request-reply.md
-          - use/large-payloads.md
+          - use/recipes.md
       - Python:
           - use/python.md
           - use/tasks.md
           - use/workers.md
-          - use/tasks-in-production.md
           - use/workflows.md
           - use/outbox.md
           - use/testing.md
-      - Python frameworks:
+      - Integrations:
           - use/celery.md
-          - use/dramatiq.md
-          - use/taskiq.md
-          - use/adapters.md
-          - use/django.md
-          - use/fastapi.md
-      - Other languages:
+          - use/dramatiq-and-taskiq.md
+          - use/django-and-fastapi.md
           - use/typescript.md
-          - reference/writing-a-client.md
-      - Other tools:
           - use/sqs.md
-          - use/sns.md
-          - use/terraform.md
-          - use/laravel.md
-          - use/spring.md
-          - use/sqs-consumer.md
-          - use/keda.md
-      - Migration:
+          - use/other-tools.md
           - use/migrating.md
-          - use/celery-migration.md
   - Operate:
       - Deployment:
-          - operate/install.md
           - operate/deploy.md
           - operate/containers.md
           - operate/kubernetes.md
-          - operate/load-balancers.md
-          - operate/definitions.md
-          - operate/ownership.md
-          - operate/checklist.md
-      - Security:
           - operate/tls.md
-          - operate/encryption.md
+      - Administration:
           - operate/access-keys.md
-          - operate/single-sign-on.md
-          - operate/quotas.md
-      - Monitoring:
+          - operate/encryption.md
+          - operate/definitions.md
           - operate/monitoring.md
-          - operate/console.md
-          - operate/runbooks.md
       - Maintenance:
           - operate/membership.md
-          - operate/scaling.md
+          - operate/upgrading.md
           - operate/backup.md
           - operate/recovery.md
-          - operate/upgrading.md
+  - Troubleshooting:
+      - troubleshooting/symptoms.md
+      - troubleshooting/runbooks.md
   - Reference:
       - Interfaces:
           - reference/cli.md
           - reference/http-api.md
-          - reference/stream.md
           - reference/python-api.md
+          - reference/stream.md
+          - reference/writing-a-client.md
           - reference/errors.md
           - reference/problems.md
           - reference/metrics.md
@@ -127,7 +97,16 @@ nav:
           - reference/queue-settings.md
           - reference/limits.md
           - reference/input.md
-      - Releases:
+      - Rare cases:
+          - reference/queue-details.md
+          - reference/routing-details.md
+          - reference/python-details.md
+          - reference/integration-details.md
+          - reference/deployment-details.md
+          - reference/administration-details.md
+          - reference/maintenance-details.md
+      - General:
+          - reference/glossary.md
           - reference/compatibility.md
   - Internals:
       - Cluster:
@@ -138,12 +117,12 @@ nav:
           - internals/security-model.md
       - Components:
           - internals/storage.md
-          - internals/encryption.md
           - internals/queue-engine.md
           - internals/workflow-engine.md
           - internals/pusher.md
           - internals/backup.md
-      - Verification:
+      - Development:
           - internals/performance.md
           - internals/testing.md
-          - internals/fault-injection.md
+          - internals/changing.md
+          - internals/releasing.md

@@ -50,7 +50,7 @@ def checked_labels(labels: Mapping[str, str], *, fifo: bool, is_check: bool) -> 
             elif text and not name.startswith(TAG_PREFIX):
                 checked[name] = check_topic_attribute(name, text, fifo=fifo)
         except AwsError as error:
-            problems[name] = invalid(field, str(error), "See docs/use/sns.md for the attributes.")
+            problems[name] = invalid(field, str(error), "See docs/reference/integration-details.md#sns-attributes.")
         if checked[name] != text:
             problems[name] = invalid(field, "SNS stores this in another spelling", f'Write "{checked[name]}".')
         if name == DATA_PROTECTION and name in problems:

@@ -33,5 +33,5 @@ QueueName = Annotated[str, describe(pattern=r"^[A-Za-z0-9_-]{1,80}(\.fifo)?$")]
 TopicName = Annotated[str, describe(pattern=r"^[A-Za-z0-9_-]+(\.fifo)?$", maxLength=256)]
 RoutingKey = Annotated[str, describe(maxLength=ROUTING_CHARACTERS_MAX)]
 Filter = Annotated[
-    dict[str, Any] | None, describe("A filter as described in docs/use/filters.md; null matches every message.")
+    dict[str, Any] | None, describe("A filter as described in docs/use/topics.md; null matches every message.")
 ]

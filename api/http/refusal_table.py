@@ -36,8 +36,8 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.BODY_TOO_LARGE: (
         413,
         "A message body is too large",
-        "Store the body elsewhere and send a reference to it: see docs/use/large-payloads.md. Only a body_bytes_max "
-        "below 1 MiB can be raised.",
+        "Store the body elsewhere and send a reference to it: see docs/use/recipes.md#large-payloads. "
+        "Only a body_bytes_max below 1 MiB can be raised.",
     ),
     refusals.MALFORMED: (400, "The operation is malformed", "Send it as /openapi.json describes."),
     refusals.DAMAGED: (
@@ -277,7 +277,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.REDRIVE_FILTER: (
         400,
         "The filter cannot be parsed",
-        "Run the same version on all nodes; see docs/use/filters.md.",
+        "Run the same version on all nodes; see docs/use/topics.md.",
     ),
     refusals.UPGRADE_NOT_FINISHED: (
         409,

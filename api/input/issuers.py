@@ -24,7 +24,7 @@ _AWS_AUDIENCE = "sts.amazonaws.com"
 
 
 class IssuerSettings(msgspec.Struct, frozen=True):
-    """One table `[oidc.NAME]`. `docs/operate/single-sign-on.md` describes the fields."""
+    """One table `[oidc.NAME]`. `docs/operate/access-keys.md#single-sign-on` describes the fields."""
 
     issuer: str
     audience: str = ""

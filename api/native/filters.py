@@ -16,7 +16,7 @@ from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.limits import CONSUMER_FILTER_BYTES_MAX, FILTER_STEPS_MAX
 
 FilterIn = Annotated[
-    msgspec.Raw, describe("Select only matching messages: see docs/use/filters.md.", type=["object", "null"])
+    msgspec.Raw, describe("Select only matching messages: see docs/use/topics.md.", type=["object", "null"])
 ]
 """A filter in a request, not yet decoded."""
 
@@ -64,7 +64,7 @@ def read_filter(form: str, given: msgspec.Raw, on: FilterScope, field: str) -> s
         compile_filter(text, on)
     except FilterError as error:
         raise invalid(
-            f"{field}{error.position}", error.reason, "See docs/use/filters.md for the syntax.", error.limit
+            f"{field}{error.position}", error.reason, "See docs/use/topics.md for the syntax.", error.limit
         ) from None
     return text
 
@@ -82,6 +82,6 @@ def filter_timeout(message_id: int) -> FilterTimeoutOut | UnsetType:
         return UNSET
     detail = (
         f"The body is too complex, or matching takes more than {FILTER_STEPS_MAX} steps, so the message stays. "
-        "Simplify the filter, or receive the message without one (docs/use/filters.md)."
+        "Simplify the filter, or receive the message without one (docs/use/topics.md)."
     )
     return FilterTimeoutOut(message_id, detail)

@@ -87,7 +87,7 @@ _Skipped = Annotated[
 
 
 class DeadFilterIn(RequestBody):
-    """Filters for dead letters (docs/use/filters.md): on the circumstances of their failure, on their attributes, and
+    """Filters for dead letters (docs/use/topics.md): on the circumstances of their failure, on their attributes, and
     on their bodies. All given filters must match.
     """
 

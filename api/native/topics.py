@@ -152,7 +152,7 @@ def _pattern(text: str) -> str:
     try:
         split_pattern(text)
     except PatternError as error:
-        raise invalid("$.pattern", str(error), "See docs/use/filters.md for the syntax.", error.limit) from None
+        raise invalid("$.pattern", str(error), "See docs/use/topics.md for the syntax.", error.limit) from None
     return text
 
 

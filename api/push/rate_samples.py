@@ -1,7 +1,7 @@
 """The measurements of the rate limiter: how many requests an endpoint has accepted and refused.
 
-Here a request is *refused* if its response has the status 429 or 503. Every other request counts as *accepted*, even if
-it fails, because the endpoint had the capacity for it. Times are monotonic seconds.
+Here a request is *refused* if its response has one of `OVERLOAD_STATUSES`. Every other request counts as *accepted*,
+even if it fails, because the endpoint had the capacity for it. Times are monotonic seconds.
 """
 
 from __future__ import annotations

@@ -69,7 +69,7 @@ def parse(text: str) -> dict[str, Entry]:
 
 def runbook_of(alert: str) -> str:
     """Return an alert's section of the manual."""
-    return f"docs/operate/runbooks.md#{alert.lower()}"
+    return f"docs/troubleshooting/runbooks.md#{alert.lower()}"
 
 
 # It is read at import, because a node that has a problem may be unable to open a file.

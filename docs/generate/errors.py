@@ -24,11 +24,11 @@ _VARYING = {
     "too-many-requests": ("", "", "Wait for the time in Retry-After, or have an admin raise the quota."),
     "confirmation-required": ("", "", "If the loss in `detail` is meant, repeat the request with `?confirm=true`."),
     "slow-body": ("", "", "Send it again in smaller batches, or over a faster connection."),
-    "media-type": ("", "", "Send a supported Content-Type and Content-Encoding: see docs/use/http.md."),
+    "media-type": ("", "", "Send a supported Content-Type and Content-Encoding: see docs/use/queues.md."),
     "resync-not-needed": ("", "", "Compare the nodes' states with `trimaran scrub`."),
     "resync-not-possible": ("", "", "Follow the response's `remedy`, such as choosing another source."),
     "push-not-allowed": ("", "", ALLOW_REMEDY),
-    "invalid-token": ("", "", "Correct the cause in `detail`: see docs/operate/single-sign-on.md."),
+    "invalid-token": ("", "", "Correct the cause in `detail`: see docs/operate/access-keys.md#single-sign-on."),
     "issuer-unavailable": ("", "", "Retry, on another node too. `trimaran doctor` shows the cause."),
     "signing-key-unknown": ("", "", "Retry. The node fetches the issuer's keys again within ten seconds."),
     "keys-not-ready": ("", "", "`trimaran encryption status` names each node's next step."),
@@ -78,7 +78,8 @@ def blocks() -> list[str]:
         "# Errors",
         prose("""The native API reports an error as an RFC 9457 [problem document](http-api.md#problem-object), with the
             media type `application/problem+json`. Programs should check `type`, because the texts may change.
-            [SQS](../use/sqs.md) and [SNS](../use/sns.md) clients get the errors of those services."""),
+            [SQS](../use/sqs.md) and [SNS](../use/sqs.md#publish-with-sns) clients get the errors
+            of those services."""),
         fenced(_EXAMPLE.format(*REFUSALS["queue_not_found"]), "json"),
         "## Error types",
         "The `type` of a response is `urn:trimaran:` followed by one of these names.",

@@ -23,7 +23,7 @@ _ROLES = {
     "GET /v1/queues/{queue}/workflows/{workflow}/result": "`viewer`, `producer`, `consumer`, `manager`, `admin`",
     "PUT /v1/topics/{topic}/subscriptions/{subscription}": _SUBSCRIBERS,
     "DELETE /v1/topics/{topic}/subscriptions/{subscription}": _SUBSCRIBERS,
-    "POST /": "depends on the action; see [SQS](../use/sqs.md) and [SNS](../use/sns.md)",
+    "POST /": "depends on the action; see [SQS](../use/sqs.md) and [SNS](../use/sqs.md#publish-with-sns)",
 }
 """Routes whose required role depends on the request's body, or that accept either of two rights."""
 _WIDTH = 100
@@ -40,7 +40,7 @@ def blocks() -> list[str]:
     page = [
         "# HTTP API",
         prose("""Every node serves these routes, and describes them at `/openapi.json`.
-            [HTTP API basics](../use/http.md) explains encodings, retries and authentication, and [Errors](errors.md)
+            [HTTP API basics](../use/queues.md) explains encodings, retries and authentication, and [Errors](errors.md)
             lists the error responses. An
             [access key](../operate/access-keys.md) needs one of the listed roles, and a pattern that matches the queue
             or topic. A `time` is an RFC 3339 string. The fields of each body are under [Schemas](#schemas)."""),

@@ -155,8 +155,9 @@ def blocks() -> list[str]:
         rows = [(name, value if isinstance(value, str) else f"{value:,}") for name, value in entries.items()]
         page += [f"## {heading}", table(("Item", "Limit"), rows)]
     overhead = prose(f"""Besides its body and attributes, a stored message takes about
-        {size(limits.MESSAGE_OVERHEAD_BYTES)} if it has a `key` or a `group`. A [quota](../operate/quotas.md) on stored
+        {size(limits.MESSAGE_OVERHEAD_BYTES)} if it has a `key` or a `group`.
+        A [quota](../operate/access-keys.md#set-a-quota) on stored
         bytes counts exactly this overhead for every message, and you can use it to
-        [size a disk](../operate/checklist.md#sizing). On disk, a message that has neither and was sent in a batch takes
+        [size a disk](deployment-details.md#sizing). On disk, a message that has neither and was sent in a batch takes
         less. The last remaining message of a batch takes up to 4 KiB.""")
     return [*page, "## Storage overhead", overhead]

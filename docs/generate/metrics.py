@@ -31,7 +31,8 @@ def blocks() -> list[str]:
         prose(f"""Only the leader of a queue's shard exports its `trimaran_queue_*` metrics, so that a sum over nodes
             counts nothing twice. Those for counts, sizes and ages cover each shard's first {QUEUES_MAX} queues by
             name."""),
-        prose("""The label `shard` and the `trimaran_shard_*` metrics exist only once [shards](../operate/scaling.md)
+        prose("""The label `shard` and the `trimaran_shard_*` metrics exist only once
+            [shards](../operate/membership.md#scale-out)
             are enabled. A value with that label describes one shard, or the node's replica of it."""),
         table(("Metric", "Type", "Labels", "Description"), sorted(rows, key=lambda row: row[0].strip("`"))),
     ]

@@ -49,8 +49,8 @@ def blocks() -> list[str]:
         prose("""[Python client](../use/python.md), [Tasks](../use/tasks.md), [Outbox](../use/outbox.md) and
             [Testing](../use/testing.md) introduce
             these modules. A `Duration` is a number of seconds or a `timedelta`. The integrations have their own pages:
-            [Celery](../use/celery.md), [Django](../use/django.md), [Dramatiq](../use/dramatiq.md) and
-            [Taskiq](../use/taskiq.md)."""),
+            [Celery](../use/celery.md), [Django](../use/django-and-fastapi.md#django),
+            [dramatiq](../use/dramatiq-and-taskiq.md#dramatiq) and [taskiq](../use/dramatiq-and-taskiq.md#taskiq)."""),
         table(("Module", "Names"), index),
         *sections,
     ]

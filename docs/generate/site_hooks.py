@@ -7,7 +7,7 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).parents[2]
-_LINK = re.compile(r"\]\(\.\./\.\./((?:examples|clients|tests)/[\w/.]+|CHANGELOG\.md)\)")
+_LINK = re.compile(r"\]\(\.\./\.\./((?:examples|clients|tests)/[\w/.]+|(?:CHANGELOG|CONTRIBUTING)\.md)\)")
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:

@@ -1,4 +1,4 @@
-"""AES-256-GCM for the pages of the log and the values of the state (`docs/internals/encryption.md`).
+"""AES-256-GCM for the pages of the log and the values of the state (`docs/internals/storage.md#encryption`).
 
     record = salt (8 bytes) | nonce (12 bytes) | ciphertext | tag (16 bytes)
 

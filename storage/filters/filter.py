@@ -2,7 +2,7 @@
 
 A filter is a JSON object, and matches if all its keys match. A key matches if any of its conditions matches the value
 or, for an array, any element. `$or` matches if any of its alternatives does. Body filters can nest objects. If the
-message has an array of objects there, a single one of them must satisfy the whole nested object. docs/use/filters.md
+message has an array of objects there, a single one of them must satisfy the whole nested object. docs/use/topics.md
 describes the language, and its examples run as tests.
 
     {"kind": ["order", {"prefix": "refund."}], "total": [{"numeric": [">=", 100]}], "test": [{"exists": false}]}

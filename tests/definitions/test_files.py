@@ -139,7 +139,7 @@ async def test_definitions_in_other_spellings_converge_and_keep_their_digits(ope
         ('[queues.f]\nfifo = true\ndead_letter_queue = "valid"', "both be fifo"),
         ('dead_letters_from = []\n[queues.b]\ndead_letter_queue = "valid"', "add b to its dead_letters_from"),
         ('fifo = true\n[topics.t.subscriptions.s]\nqueue = "valid"', "fifo topic"),
-        ('[topics.t.subscriptions.s]\nqueue = "valid"\nfilter = { a = [{ nope = 1 }] }', "filters.md"),
+        ('[topics.t.subscriptions.s]\nqueue = "valid"\nfilter = { a = [{ nope = 1 }] }', "topics.md"),
         ("""[topics.t.subscriptions.s]\nfilter = '{"a": [1], "a": [2]}'""", "same name twice"),
         (
             '[schedules.s]\nqueue = "valid"\nmessage.body = """\n[x]\ncron = "#"\n"""\ncron = "61 * * * *"',

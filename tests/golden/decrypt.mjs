@@ -1,4 +1,4 @@
-// Decrypts a store by docs/internals/encryption.md alone: node decrypt.mjs KEY_FILE LOG_FOLDER < state.json
+// Decrypts a store by docs/internals/storage.md#encryption alone: node decrypt.mjs KEY_FILE LOG_FOLDER < state.json
 // The input has the state's stored values by key. All bytes are in hexadecimal. A wrong tag throws.
 
 import { createDecipheriv, createHmac } from "node:crypto";

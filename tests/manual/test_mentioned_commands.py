@@ -16,7 +16,7 @@ FOREIGN_FLAGS = {"--cacert", "--no-block", "--preload", "--enable-threads", "--d
 FOREIGN_FLAGS |= {"--accept-content", "--without-mingle"}
 FOREIGN_FLAGS |= {"--restart", "--stop-timeout", "--no-build-isolation", "--experimental-websocket"}
 """The flags of other programs, such as curl, systemctl and uWSGI, that the manual mentions without their command."""
-TEST_TOOLS_PAGE = ROOT / "docs/internals/fault-injection.md"
+TEST_TOOLS_PAGE = ROOT / "docs/internals/testing.md"
 _FENCED = re.compile(r"^( *)```.*?^\1```", re.MULTILINE | re.DOTALL)
 _FLAG = re.compile(r"(?<![\w-])--[a-z][\w-]*")
 

@@ -475,7 +475,7 @@ def _print_created(created: _NewKey, grants: str) -> None:
 
   id      {created["id"]}
 
-To use it, see docs/operate/single-sign-on.md.
+To use it, see docs/operate/access-keys.md#single-sign-on.
 """)
         return
     print_line(f"created a key: {grants}. Save its secret now.")

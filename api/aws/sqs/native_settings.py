@@ -19,7 +19,7 @@ _NATIVE = {name: setting for name, (setting, _) in attributes.SETTINGS.items()} 
     "RedrivePolicy": "dead_letter_queue and attempts_max",
 }
 """The native settings of the attributes that have an effect."""
-_DOCS = "See docs/use/sqs.md for the attributes."
+_DOCS = "See docs/reference/integration-details.md#queue-attributes."
 
 
 def attribute_problems(queue: str, settings: QueueSettings) -> Iterator[Problem]:

@@ -261,7 +261,7 @@ def _routing_key(text: str, field: str) -> str:
         split_routing_key(text)
     except PatternError as error:
         raise invalid(
-            field, str(error), "See docs/use/filters.md for the syntax of routing keys.", error.limit
+            field, str(error), "See docs/use/topics.md for the syntax of routing keys.", error.limit
         ) from None
     return text
 
@@ -288,7 +288,7 @@ def _problem(refusal: Refused, place: str) -> Problem:
         problem.document |= {
             "field": field,
             "detail": f"{field} is too complex for the filter of subscription {refusal.detail}. Nothing was published.",
-            "remedy": "Simplify the body or the filter, or filter on an attribute. See docs/use/filters.md.",
+            "remedy": "Simplify the body or the filter, or filter on an attribute. See docs/use/topics.md.",
         }
     if refusal.code == SUBSCRIBED_QUEUE_MISSING:
         problem.document["detail"] = f"The queue of subscription {refusal.detail} was deleted, or recreated as FIFO."

@@ -55,7 +55,8 @@ def _shown_words(heading):
     pages = [ROOT / "README.md", *(page for page in ROOT.glob("docs/**/*.md") if page.parent.name != "internals")]
     text = "\n".join(page.read_text() for page in pages)
     if heading:
-        text = "\n".join(re.findall(rf"^##? {heading}\n(.*?)(?=^##? |\Z)", text, re.MULTILINE | re.DOTALL))
+        section = rf"^(#{{2,3}}) {heading}\n(.*?)(?=^(?!\1#)#{{2,}} |\Z)"
+        text = "\n".join(body for _, body in re.findall(section, text, re.MULTILINE | re.DOTALL))
         assert text, f"the manual has no heading {heading!r}: correct it in {__file__}"
     code = " ".join(re.findall(r"```(?s:.*?)```|`[^`]+`|^#+ .*", text, re.MULTILINE))
     imports = re.findall(r"from (trimaran[\w.]*) import (.*)", code)
@@ -85,11 +86,9 @@ def _deployment():
     # The manual refers to this file for the list of the chart's values.
     yield from _chart_values(".Values", yaml.safe_load((ROOT / "deploy/helm/trimaran/values.yaml").read_text()))
     # Workers and relays need other programs to run, so only the manual lists their metrics.
-    for page in ROOT.glob("docs/use/*.md"):
-        for metric, labels in re.findall(
-            r"^\| `(trimaran_(?:worker|outbox)_\w+)(.*?)`", page.read_text(), re.MULTILINE
-        ):
-            yield metric, {"provides": re.findall(r"\w+", labels)}
+    page = (ROOT / "docs/reference/python-details.md").read_text()
+    for metric, labels in re.findall(r"^\| `(trimaran_(?:worker|outbox)_\w+)(.*?)`", page, re.MULTILINE):
+        yield metric, {"provides": re.findall(r"\w+", labels)}
 
 
 def _chart_values(name, value):
