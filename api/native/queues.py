@@ -84,7 +84,7 @@ class CountsOut(msgspec.Struct):
     """Event counts since the queue was created. A message counts each time that the event happens to it."""
 
     sent: Annotated[Count, describe("Sent or published to this queue. Duplicates and moves are not counted.")]
-    delivered: Count
+    delivered: Annotated[Count, describe("Leased to a consumer, also if the consumer has released them unprocessed.")]
     acked: Count
     nacked: Count
     lease_ended: Count

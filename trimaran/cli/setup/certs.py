@@ -124,7 +124,8 @@ def issue(
             )
     if seal_key is None:
         print_line(
-            f"created a NEW seal key, {directory / SEAL_KEY}: back it up. An existing cluster must keep its own."
+            f"created a NEW seal key, {directory / SEAL_KEY}: back it up. An existing cluster must keep its own. "
+            "The Helm chart does not use this file: back up the seal key in the chart's Secret instead."
         )
     if any(node not in renewed for node in nodes):
         print_line(f"""
