@@ -28,6 +28,11 @@ from benchmarks.uses.results import PAGE_COLUMNS, Result, compare, table
 from benchmarks.versus.report import around, machine, print_progress, write_into
 
 BEGIN = "<!-- measured by make bench NAME=uses: begin -->\n"
+PAGE_CASES = (
+    *("https", "transaction", "fan-out", "filters", "blocking-loop", "stream-send", "task", "outbox", "group"),
+    *("redrive", "send-file", "scrape"),
+)
+"""The cases whose figures a user needs."""
 
 
 async def run(names: Collection[str], scale: float, rounds: int) -> list[Result]:
@@ -56,7 +61,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("cases", nargs="*", metavar="CASE", help=f"run only these: {', '.join(CASES)}")
     parser.add_argument("--scale", type=float, default=1.0, help="multiply the numbers of messages and queues by this")
     parser.add_argument("--rounds", type=int, default=3, help="the longest cases always have one")
-    parser.add_argument("--page", type=Path, help="write the table into this page")
+    parser.add_argument("--page", type=Path, help="write the main cases into this page")
     options = parser.parse_args(arguments)
     if unknown := [name for name in options.cases if name not in CASES]:
         parser.error(f"there is no case named {unknown[0]!r}. The cases are: {', '.join(CASES)}")
@@ -69,7 +74,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parse(arguments)
     if options.page:
         around(options.page, BEGIN)  # fail on a page without markers before measuring
-    names = options.cases or list(CASES)
+    names = options.cases or list(PAGE_CASES if options.page else CASES)
     results = asyncio.run(run(names, options.scale, options.rounds))
     caption = (
         f"Measured {datetime.now(UTC):%Y-%m-%d} on {machine()}. Python {platform.python_version()}. "
