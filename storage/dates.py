@@ -111,5 +111,9 @@ _decode = msgspec.msgpack.Decoder(Calendar).decode
 
 def read_calendar(state: State) -> Calendar:
     """Read the calendar of a state. Without a record, it equals cluster time."""
-    found = state.get(keys.CALENDAR_KEY)
-    return Calendar() if found is None else _decode(found)
+    return decode_calendar(state.get(keys.CALENDAR_KEY))
+
+
+def decode_calendar(record: bytes | None) -> Calendar:
+    """Decode the calendar's record, which a state may lack."""
+    return Calendar() if record is None else _decode(record)

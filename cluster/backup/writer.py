@@ -310,7 +310,8 @@ class Writer:
         reader.kept_after = snapshot.index if shard or summary.has_data_shards else reader.kept_after
         path = uploads.add("snapshots", msgspec.json.encode(snapshot), snapshot.index)
         start = ShardPoint(shard, uploads.finish()[path], [], snapshot.index, snapshot.term)
-        at_ms = max(leader.clock_ms, leader.calendar.date_of(summary.clock_ms))
+        # The snapshot may contain a step of the calendar that is later than the leader's response.
+        at_ms = max(leader.clock_ms, summary.date_ms)
         draft.tails[shard] = LogTail(uploads, start, at_ms, leader.calendar)
         draft.summaries.append(summary)
 

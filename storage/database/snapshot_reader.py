@@ -16,6 +16,7 @@ from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.database.lmdb_state import trimming
 from trimaran.storage.database.lmdb_tables import Error, Tables, open_tables
 from trimaran.storage.database.snapshots import READ_BYTES
+from trimaran.storage.dates import decode_calendar
 from trimaran.storage.levels import decode_level
 from trimaran.storage.log.body_export import PartialEntry, without_removed
 from trimaran.storage.log.format import pad_empty_fragments
@@ -28,10 +29,10 @@ LiveRange = tuple[int, bytes, int, int]
 
 
 class StateSummary(NamedTuple):
-    """The digest of a state (`storage.base.digests`), the cluster time of its last entry, and its contents."""
+    """The digest of a state (`storage.base.digests`), the date of its last entry, and its contents."""
 
     digest: bytes
-    clock_ms: int
+    date_ms: int
     level: int
     queues: int
     messages: int
@@ -75,10 +76,11 @@ class SnapshotReader:
         """Read and verify every record."""
         clock_ms = queues = messages = 0
         level = decode_level(None)
+        calendar = decode_calendar(None)
         has_data_shards = False
 
         def verified() -> Iterator[tuple[bytes, bytes]]:
-            nonlocal clock_ms, level, queues, messages, has_data_shards
+            nonlocal clock_ms, calendar, level, queues, messages, has_data_shards
             for view, stored in txn.cursor(db=self._tables.state):
                 key = bytes(view)
                 value = self._tables.values.decode(key, stored)
@@ -88,6 +90,8 @@ class SnapshotReader:
                     messages += queue.ready + queue.leased + queue.delayed + queue.dead
                 elif key == keys.SHARD_KEY:
                     clock_ms = records.decode_shard(value).clock_ms
+                elif key == keys.CALENDAR_KEY:
+                    calendar = decode_calendar(value)
                 elif key == keys.LEVEL_KEY:
                     level = decode_level(value)
                 elif key == keys.SHARD_MAP_KEY:
@@ -96,7 +100,7 @@ class SnapshotReader:
 
         with self._tables.env.begin(buffers=True) as txn:
             digest = digest_span(verified(), WHOLE, (0, 0), self._trim).digest
-        return StateSummary(digest, clock_ms, level, queues, messages, has_data_shards)
+        return StateSummary(digest, calendar.date_of(clock_ms), level, queues, messages, has_data_shards)
 
 
 @contextmanager

@@ -9,9 +9,13 @@ from tests.backup.harness import BackedUpCluster, RestoredCluster, open_restored
 from trimaran.cluster.backup import shard_reader, writer
 from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError, StoppedError
 from trimaran.cluster.backup.writer import BackupPlan
+from trimaran.cluster.network.wire import BackupSnapshotRequest
+from trimaran.storage.block import encode_block
 from trimaran.storage.levels import read_level
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
+from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.timers import SetCalendar
 from trimaran.storage.settings import QueueSettings
 
 FOLLOW = BackupPlan(every_ms=3_600_000, follows=True)
@@ -250,3 +254,26 @@ def test_apparent_downtime_makes_no_point_old(single):
     single.wrong_ms["a"] += 86_400_000
     numbers.append(single.serve().back_up(keep_ms=3_600_000).number)
     assert single.catalog.numbers() == numbers
+
+
+@pytest.mark.slow
+def test_backup_is_dated_and_continued_after_a_calendar_step_in_its_snapshot(tmp_path, monkeypatch):
+    with closing(BackedUpCluster(tmp_path, "a")) as cluster:
+        cluster.tuning = replace(cluster.tuning, log_retention_s=3600, cache_bytes=1 << 20)
+        process, send, sent = cluster.serve("q").writer(FOLLOW), cluster.send, []
+
+        def step_before_the_snapshot(node, request):
+            if isinstance(request, BackupSnapshotRequest) and not sent:
+                cluster.do(SetCalendar(60_000))
+                cluster.wrong_ms["a"] = 60_000
+                cluster.run(0.1)
+                sent.append(cluster.do(Send("q", 1), encode_block([(b"after the step", b"")])))
+                cluster.checkpoint()
+            send(node, request)
+
+        monkeypatch.setattr(cluster, "send", step_before_the_snapshot)
+        first = process.snapshot()
+        cluster.produce("q")
+        assert follow(cluster, process)
+        assert (first.messages, newest(cluster).base, newest(cluster).number) == (1, first.number, first.number + 1)
+        assert first.at_ms >= sent[0].at_ms
