@@ -7,13 +7,13 @@ import pytest
 
 from deploy import release
 
-SAMPLE = "A [guide](docs/a.md#b), [below](#c), [a site](https://example.org/d).\n\n![A picture](docs/e.png)\n"
+SAMPLE = "A [guide](manual/a.md#b), [below](#c), [a site](https://example.org/d).\n\n![A picture](manual/e.png)\n"
 
 
 def test_package_description_links_to_the_files_on_the_web():
     assert release.package_description(SAMPLE, "https://example.org/v1/") == (
-        "A [guide](https://example.org/v1/docs/a.md#b), [below](#c), [a site](https://example.org/d).\n\n"
-        "![A picture](https://example.org/v1/docs/e.png?raw=true)\n"
+        "A [guide](https://example.org/v1/manual/a.md#b), [below](#c), [a site](https://example.org/d).\n\n"
+        "![A picture](https://example.org/v1/manual/e.png?raw=true)\n"
     )
 
 

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 GLOBAL_FLAGS = {"--help", "--version", "--ca", "--tsv"}
 FOREIGN_FLAGS = {"--cacert", "--no-block", "--preload", "--enable-threads", "--default-non-nullable"}
-FOREIGN_FLAGS |= {"--accept-content", "--without-mingle"}
+FOREIGN_FLAGS |= {"--accept-content", "--without-mingle", "--ack-type"}
 FOREIGN_FLAGS |= {"--restart", "--stop-timeout", "--no-build-isolation", "--experimental-websocket"}
 """The flags of other programs, such as curl, systemctl and uWSGI, that the manual mentions without their command."""
 TEST_TOOLS_PAGE = ROOT / "docs/internals/testing.md"
