@@ -16,7 +16,7 @@ PRIVILEGED := $(if $(filter test-remaining test-extended test-seeds test-lifetim
 define USE_A_CONTAINER
 This target needs Linux. Run it in a container:
 
-docker run --rm -it --init $(PRIVILEGED)-v "$(CURDIR):/src" -v trimaran-venv:/src/.venv -w /src python:3.11-bookworm \
+docker run --rm -it --init $(PRIVILEGED)-v "$(CURDIR):/src" -v trimaran-venv:/src/.venv -w /src python:3.15 \
 sh -c "git config --global safe.directory /src && make $(strip $(MAKECMDGOALS) $(MAKEOVERRIDES))"
 
 That image has no Node.js and no micromamba, so the tests that need them are skipped
@@ -46,7 +46,7 @@ endif
 # The node's few dependencies are installed separately, so that `make run` does not wait for the test dependencies.
 # Source packages are built with the locked setuptools. An isolated build would download another, without a hash.
 $(VENV)/node: requirements-build.lock requirements-node.lock pyproject.toml
-	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("Python 3.11 or newer is needed: make run PYTHON=python3.12")'
+	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 15) or sys.exit("Python 3.15 or newer is needed: make run PYTHON=python3.15")'
 	@echo "==> creating $(VENV) with the node's dependencies"
 	@$(MAKE_VENV)
 	@$(INSTALL) --quiet --require-hashes --requirement requirements-build.lock
@@ -229,7 +229,7 @@ dist: $(VENV)/ready ## Build the packages of a release, with checksums, in dist/
 	@$(BIN)/python -m deploy.release --tag="$(TAG)" --files-url="$(FILES_URL)"
 
 # Locked versions change only if UPGRADE is set: make lock UPGRADE="--upgrade-package aiohttp"
-LOCK := uv pip compile --quiet --universal --python-version 3.11 --no-annotate --generate-hashes \
+LOCK := uv pip compile --quiet --universal --python-version 3.15 --no-annotate --generate-hashes \
 	--custom-compile-command "make lock" --group build $(UPGRADE)
 lock: ## Regenerate the lock files; needs uv (UPGRADE)
 	$(LOCK) pyproject.toml --extra server --extra s3 --extra tracing --extra outbox --group dev --output-file requirements.lock

@@ -72,7 +72,7 @@ class Node:
         try:
             with urllib.request.urlopen(f"{self.url}/readyz", timeout=2):
                 return True
-        except (OSError, urllib.error.URLError):
+        except OSError, urllib.error.URLError:
             return False
 
     def shard_memory_mib(self) -> dict[str, float]:

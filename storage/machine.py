@@ -352,7 +352,7 @@ def _apply_keyed(work: UnitOfWork, operation: Keyed, bodies: EntryBlock) -> Outc
     return outcome
 
 
-def _with_keys(
+def _with_keys[Combined: (Send, Publish)](
     work: UnitOfWork,
     rule: Callable[[UnitOfWork, _Combined, EntryBlock], Sent | Published | Refused],
     operation: _Combined,

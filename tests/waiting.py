@@ -95,7 +95,7 @@ class _Wait:
 def _source(condition: Callable[[], Any]) -> str:
     try:
         return inspect.getsource(condition).strip()
-    except (OSError, TypeError):
+    except OSError, TypeError:
         return repr(condition)
 
 

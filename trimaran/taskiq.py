@@ -115,7 +115,7 @@ class TrimaranBroker(AsyncBroker):
                 name = message.labels[self._queues.label]
                 log.warning("created the queue %s. Its tasks wait for a worker with queue=%r", queue.name, name)
 
-    async def listen(self) -> AsyncGenerator[AckableMessage, None]:
+    async def listen(self) -> AsyncGenerator[AckableMessage]:
         """Yield tasks as they arrive. Their leases are extended until they are acked."""
         wakeup = asyncio.Event()
         prefetcher = BrokerPrefetcher(self.queue, self._prefetch, wakeup.set, grows=self._prefetch > 1)

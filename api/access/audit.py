@@ -106,7 +106,9 @@ def note_no_change(request: web.Request) -> None:
         request[CHANGE] = change._replace(needs_record=False)
 
 
-async def track(request: web.Request, operation: Operation, execute: Callable[[], Awaitable[_Reply]]) -> _Reply:
+async def track[_Reply: Reply[Any]](
+    request: web.Request, operation: Operation, execute: Callable[[], Awaitable[_Reply]]
+) -> _Reply:
     """Run a command, and note for the audit log whether the command changed anything.
 
     `operation` is the command, and `execute` is the function that submits it.

@@ -278,7 +278,7 @@ def _basic(authorization: str) -> tuple[str, bytes]:
         key_id, colon, secret = base64.b64decode(authorization[6:].strip(), validate=True).partition(b":")
         if colon:
             return key_id.decode("ascii"), secret
-    except (binascii.Error, UnicodeError, ValueError):
+    except binascii.Error, UnicodeError, ValueError:
         pass
     raise _unauthorized("The Authorization header is malformed.")
 

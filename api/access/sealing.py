@@ -83,7 +83,7 @@ class Sealer:
             )
         try:
             return self._ciphers[sealed[:_HEAD_BYTES]].decrypt(nonce, content, key_id.encode()).decode()
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise SealError("the sealed secret is damaged: revoke the key and create another") from None
 
 

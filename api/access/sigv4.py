@@ -151,7 +151,7 @@ def _at(stamp: str) -> datetime:
         if _STAMP_SHAPE.fullmatch(stamp):
             return datetime.strptime(stamp, _STAMP).replace(tzinfo=UTC)
         return parsedate_to_datetime(stamp).astimezone(UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise _incomplete("Date must be in ISO-8601 'basic format', such as 20111231T235959Z.") from None
 
 

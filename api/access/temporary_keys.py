@@ -78,7 +78,7 @@ def recompute(stored: AccessKey, key_id: str) -> AccessKey | None:
         facts = base64.b32decode(encoded + "=" * (-len(encoded) % 8))
         name, _, trust = facts[_HEAD_BYTES:].partition(b"\0")
         holder = Holder(_unpack(name), facts[_EXPIRY_BYTES:_HEAD_BYTES])
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return None
     return _with_secret(stored, Temporary(key_id, holder, int.from_bytes(facts[:_EXPIRY_BYTES]), trust))
 

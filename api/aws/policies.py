@@ -53,7 +53,7 @@ def json_object(text: str) -> dict[str, Any] | None:
     """Decode a JSON object. Return None for any other text."""
     try:
         return msgspec.json.decode(text, type=dict[str, Any])
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return None
 
 

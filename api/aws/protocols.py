@@ -114,7 +114,7 @@ class Dialect(NamedTuple):
             raise common("SerializationException", f"{error}.") from None
         except RecursionError:
             raise common("SerializationException", f"Cannot decode the request: {TOO_DEEP}.") from None
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             raise common("SerializationException", "The body is not JSON in UTF-8.") from None
 
     def render_response(self, action: str, shape: Shape | None, request_id: str) -> Rendered:

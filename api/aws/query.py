@@ -67,7 +67,7 @@ def parameters(*encoded: bytes) -> dict[str, str]:
 # --- reading ----------------------------------------------------------------------------------------------------------
 
 
-def parse(given: dict[str, str], kind: type[_S]) -> _S:
+def parse[S: Shape](given: dict[str, str], kind: type[_S]) -> _S:
     """Build a request of type `kind` from parameters. Raises `AwsError` and `msgspec.ValidationError`."""
     return msgspec.convert(_reader(kind)(_tree(given)) or {}, kind)
 
@@ -192,7 +192,7 @@ def _flag(name: str, text: str) -> bool:
 def _bytes(name: str, text: str) -> bytes:
     try:
         return base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise _invalid_value(name, text, "base64") from None
 
 

@@ -41,7 +41,7 @@ async def call_api(
     """Send a request with the visitor's rights, and return its document. Raises `Problem` and `ClusterError`."""
     try:
         body = b"" if document is None else msgspec.msgpack.encode(document)
-    except (OverflowError, RecursionError, UnicodeEncodeError):
+    except OverflowError, RecursionError, UnicodeEncodeError:
         raise invalid("$", UNENCODABLE, "Correct it.") from None
     headers = CIMultiDict({"Accept": MSGPACK, "Content-Type": MSGPACK, **extra_headers})
     headers["Host"] = page_request.headers.get("Host", "")

@@ -47,5 +47,5 @@ def require_encodable(name: str, value: object) -> None:
     """Raise `Problem` if the value of the form field `name` cannot be encoded in the API request."""
     try:
         msgspec.msgpack.encode(value)
-    except (OverflowError, RecursionError, UnicodeEncodeError):
+    except OverflowError, RecursionError, UnicodeEncodeError:
         raise invalid(name, UNENCODABLE, "Correct it.") from None

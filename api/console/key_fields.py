@@ -51,7 +51,7 @@ def rewording_pattern_errors(grants: list[GrantOut], first_field: str) -> Iterat
         raise invalid("grants" if position else first_field, detail, problem.document["remedy"]) from None
 
 
-def read_lines(form: dict[str, str], field: str, read: Callable[[str], _T]) -> list[_T]:
+def read_lines[T](form: dict[str, str], field: str, read: Callable[[str], _T]) -> list[_T]:
     """Parse each non-blank line of a field with `read`. Raises `Problem`."""
     try:
         return [read(line.strip()) for line in form.get(field, "").splitlines() if line.strip()]

@@ -155,7 +155,7 @@ def read_attributes(text: str) -> dict[str, Any]:
     """Parse the attributes that were typed into a form. Raises `Problem`."""
     try:
         attributes = json.loads(text) if text.strip() else {}
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         attributes = None
     if not isinstance(attributes, dict):
         raise invalid(

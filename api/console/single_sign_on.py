@@ -201,7 +201,7 @@ def _seal(request: web.Request, issuer: Issuer, step: _Step) -> str:
     return base64.urlsafe_b64encode(sealed).decode().rstrip("=")
 
 
-def _open(request: web.Request, issuer: Issuer, text: str, kind: type[_S]) -> _S:
+def _open[S: _Step](request: web.Request, issuer: Issuer, text: str, kind: type[_S]) -> _S:
     """Raises `IdentityError`, and `SealError` if the node has no seal key."""
     seal_file = request.app[KEYS].seal_file
     sealer = seal_file.sealer()

@@ -122,7 +122,7 @@ async def find_workflow(visit: Visit, queue: str, workflow_id: str) -> WorkflowO
         return None
     try:
         return await visit.get(path_of(queue, "workflows", workflow_id), returns=WorkflowOut)
-    except (Problem, ClusterError):
+    except Problem, ClusterError:
         return None
 
 

@@ -131,7 +131,7 @@ def router_of(request: web.Request) -> ShardRouter:
     return request.config_dict[CLIENT]
 
 
-def authorize_local_read(request: web.Request, operation: _O) -> _O:
+def authorize_local_read[O: Operation](request: web.Request, operation: _O) -> _O:
     """Authorize a query that this node's replica will answer, and return it restricted. Raises `Problem`."""
     return submitter_of(request).authorize(operation, local=True)
 

@@ -287,7 +287,7 @@ class Submitter:
         return reply
 
 
-def _ending_by(operation: _O, expires_s: int) -> _O:
+def _ending_by[O: Operation](operation: _O, expires_s: int) -> _O:
     """Shorten a long poll, so that it ends when its temporary key expires."""
     wait_ms = wait_ms_of(operation)
     left_ms = max(0, math.ceil((expires_s - time.time()) * 1000))

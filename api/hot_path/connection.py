@@ -280,7 +280,7 @@ class HotConnection(Connection):
         """Keep the reservation of a response until its client reads it."""
         try:
             await StreamWriter(self, self._loop).drain()
-        except (asyncio.CancelledError, ConnectionError):
+        except asyncio.CancelledError, ConnectionError:
             return  # the connection is lost, as in `_serve_alone`
         self.reservation.end()
         self._leave_hot_path()

@@ -81,7 +81,7 @@ def _body_bytes(packed: bytes) -> int:
     """Count the bytes of a msgpack batch that are message bodies. Each body is one value, however long it is."""
     try:
         messages = _outline(packed).messages
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return 0
     return sum([len(message.body) for message in messages if memoryview(message.body)[0] in _STRINGS])
 

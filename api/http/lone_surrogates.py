@@ -21,7 +21,7 @@ REPAIR_BYTES_MAX = 128 * 1024
 _T = TypeVar("_T")
 
 
-def decode_repaired(
+def decode_repaired[T](
     data: bytes, decode: Callable[[bytes], _T], exact_parts: Callable[[_T], object], *, in_json: bool
 ) -> _T | None:
     """Decode `data` after replacing each lone surrogate with U+FFFD.
@@ -37,7 +37,7 @@ def decode_repaired(
     try:
         decoded = decode(repaired)
         return decoded if exact_parts(decoded) == exact_parts(decode(_replaced(data, "\ufffc", in_json))) else None
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
 
 

@@ -69,7 +69,7 @@ METER = web.AppKey("meter", Meter)
 _R = TypeVar("_R", bound=web.StreamResponse)
 
 
-async def measure(
+async def measure[R: web.StreamResponse](
     request: web.Request, handler: Callable[[web.Request], Awaitable[_R]], name: Callable[[web.Request], str]
 ) -> _R:
     """Run the handler, and count the request whatever its outcome. `name` returns its low-cardinality route label."""

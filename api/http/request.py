@@ -193,12 +193,14 @@ def too_large(limit: int) -> Problem:
     return invalid("$", f"a request may have at most {limit} bytes", remedy, limit, 413)
 
 
-async def read(request: web.Request, kind: type[_W]) -> _W:
+async def read[W: msgspec.Struct](request: web.Request, kind: type[_W]) -> _W:
     """Decode the request body as a `kind`. An empty body counts as {}. Raises `Problem`."""
     return await read_either(request, kind, kind)
 
 
-async def read_either(request: web.Request, kind: type[_W], packed: type[_P]) -> _W | _P:
+async def read_either[W: msgspec.Struct, P: msgspec.Struct](
+    request: web.Request, kind: type[_W], packed: type[_P]
+) -> _W | _P:
     """Decode the request body as a `kind` if JSON, or a `packed` if msgpack. Empty counts as {}. Raises `Problem`."""
     data = await read_bytes(request, getattr(kind, "encoded_bytes_max", REQUEST_BODY_BYTES_MAX))
     form = media_type(request)
@@ -215,7 +217,9 @@ async def read_either(request: web.Request, kind: type[_W], packed: type[_P]) ->
     return await parse_large(request.app, reservation_of(request).account, data, wanted, form)
 
 
-async def parse_large(app: web.Application, account: str, data: bytes, kind: type[_W], form: str) -> _W:
+async def parse_large[W: msgspec.Struct](
+    app: web.Application, account: str, data: bytes, kind: type[_W], form: str
+) -> _W:
     """Like `parse`, for more than `INLINE_BYTES`. `account` is the caller's account in the memory budget."""
     if is_slow_to_decode(data, in_json=form == JSON):
         name = f"{kind.__module__}:{kind.__qualname__}"
@@ -233,7 +237,7 @@ def parse_as(data: bytes, name: str, form: str) -> msgspec.Struct:
     return found
 
 
-def parse(data: bytes, kind: type[_W], form: str = JSON) -> _W:
+def parse[W: msgspec.Struct](data: bytes, kind: type[_W], form: str = JSON) -> _W:
     """Decode `data` as a `kind`. Empty data counts as {}. Raises `Problem`.
 
     Duplicate JSON members are rejected, except inside a message's body.
@@ -277,7 +281,7 @@ def _decoder(kind: type[msgspec.Struct], form: Any) -> Callable[[bytes], Any]:
     return decode
 
 
-def _decoded(data: bytes, kind: type[_W], form: ModuleType) -> _W:
+def _decoded[W: msgspec.Struct](data: bytes, kind: type[_W], form: ModuleType) -> _W:
     try:
         decoded: _W = _decoder(kind, form)(data)
     except msgspec.ValidationError as error:

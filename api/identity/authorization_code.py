@@ -134,7 +134,7 @@ async def _redeem(issuer: Issuer, metadata: Metadata, attempt: Attempt, code: st
         raise issuer.unavailable() from None
     try:
         response = msgspec.json.decode(body, type=_TokenResponse)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         response = _TokenResponse()
     if status == 200 and response.id_token:
         return response.id_token

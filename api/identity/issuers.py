@@ -226,7 +226,7 @@ class Issuer:
             metadata = msgspec.convert({name: value for name, value in fields.items() if value is not None}, Metadata)
         except msgspec.ValidationError as error:
             raise FetchError(f"{url} is not an OIDC discovery document: {error}") from None
-        except (msgspec.DecodeError, UnicodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeError, RecursionError:
             raise FetchError(f"{url} is not an OIDC discovery document") from None
         finally:
             self._discovered_s = time.monotonic()

@@ -45,7 +45,7 @@ def is_secure_url(text: str) -> bool:
         url = URL(text)
         is_plain = url.host and url.port and "@" not in url.raw_authority and not url.fragment and text == text.strip()
         return bool(is_plain) and (url.scheme == "https" or (url.scheme == "http" and is_on_loopback(url)))
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return False
 
 
@@ -59,7 +59,7 @@ def read_issuers(value: Any) -> dict[str, IssuerSettings]:
     if isinstance(value, str):
         try:
             value = msgspec.json.decode(value.strip() or "{}")
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             raise ValueError('expected JSON, such as {"NAME": {"issuer": "URL", "audience": "trimaran"}}') from None
     if not isinstance(value, dict) or not all(isinstance(table, dict) for table in value.values()):
         raise ValueError("expected one table for each issuer, such as [oidc.k8s]")

@@ -34,7 +34,7 @@ def read_proxy(text: str, credentials: Path | None) -> Proxy | None:
     try:
         url = URL(text)
         is_valid = url.scheme in ("http", "https") and url.host and url.port and url.path_qs in ("", "/")
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         is_valid = False
     if not is_valid:
         raise ValueError("--push-proxy is not a proxy's URL: expected http(s)://HOST:PORT")

@@ -35,7 +35,7 @@ def parse_queue_setting(name: str, text: str) -> Any:
     kind = SETTINGS[name].type if name in SETTINGS else None
     try:
         value = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         value = text
     if value is None:
         return None

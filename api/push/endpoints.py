@@ -107,7 +107,7 @@ def parse_url(text: str) -> URL:
         is_valid = url.scheme in ("http", "https") and _HOST.fullmatch(url.raw_host or "") and url.host and url.port
         if _NUMERIC_HOST.fullmatch(url.raw_host or ""):
             ip_address(url.raw_host or "")  # rejects spellings such as 127.1
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         # yarl raises `IndexError` for brackets before an empty host.
         is_valid = False
     if not is_valid:

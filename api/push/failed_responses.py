@@ -49,7 +49,7 @@ def open_response(seal_file: SealFile, queue: str, message_id: int, note: str) -
         return None
     try:
         text = seal_file.sealer().open(_subject(queue, message_id), base64.b64decode(note.removeprefix(PREFIX)))
-    except (SealError, ValueError):
+    except SealError, ValueError:
         return None
     return msgspec.json.decode(text, type=FailedResponse)
 

@@ -112,7 +112,7 @@ def _type_of_text(body: bytes) -> str:
     try:
         if memoryview(_check_json(body))[0] in b"{[":
             return _JSON
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         pass
     return "text/plain; charset=utf-8"
 

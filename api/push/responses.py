@@ -98,5 +98,5 @@ def _unix_time(http_date: str) -> float | None:
     try:
         at = parsedate_to_datetime(http_date)
         return at.replace(tzinfo=at.tzinfo or UTC).timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

@@ -147,7 +147,7 @@ class Sender:
         try:
             try:
                 return await self._exchange(url, headers, body, began_s, timeout_s, reuses=True)
-            except (aiohttp.ClientConnectionError, ConnectionError):
+            except aiohttp.ClientConnectionError, ConnectionError:
                 handler = CURRENT_HANDLER.get()
                 is_early = time.monotonic() - began_s < min(STALE_S, timeout_s / 2)
                 if not (handler is not None and handler.may_have_been_stale and is_early):

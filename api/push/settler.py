@@ -92,7 +92,7 @@ class Settler:
         return True
 
 
-def _batches(items: Sequence[_T]) -> Iterator[Sequence[_T]]:
+def _batches[T](items: Sequence[_T]) -> Iterator[Sequence[_T]]:
     return (items[start : start + SPANS_MAX] for start in range(0, len(items), SPANS_MAX))
 
 

@@ -51,7 +51,7 @@ class Cost(NamedTuple):
         return self.servers + self.client
 
 
-Rounds = AsyncGenerator[Cost, None]
+Rounds = AsyncGenerator[Cost]
 """A load prepares itself once, and then yields the cost of one round after another."""
 Work = Callable[[Connection, int], Awaitable[object]]
 

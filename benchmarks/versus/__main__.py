@@ -231,7 +231,7 @@ def main() -> None:
                 idle = "\n" + uvloop.run(measure_idle(options.scale, options.data, is_deployed=setup.is_deployed))
             except (Missing, OSError) as error:
                 print_progress(f"==> no results for idle subscriptions: {error!r}")
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         raise SystemExit("interrupted; no results") from None
     if not found:
         raise SystemExit("nothing could be measured")

@@ -199,6 +199,6 @@ def usage(sessions: Iterable[int]) -> Usages:
                 found[process.name] = Usage(cpu_s, 0)  # only root may read a kernel thread's `io`
                 io = dict(line.split(": ") for line in (process / "io").read_text().splitlines())
                 found[process.name] = Usage(cpu_s, int(io["write_bytes"]))
-        except (FileNotFoundError, ProcessLookupError, PermissionError):  # it has just exited, or is a kernel thread
+        except FileNotFoundError, ProcessLookupError, PermissionError:  # it has just exited, or is a kernel thread
             continue
     return found

@@ -64,7 +64,7 @@ class Disk(NamedTuple):
         device = folder.stat().st_dev
         try:
             return cls.parse(Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text())
-        except (FileNotFoundError, IndexError):
+        except FileNotFoundError, IndexError:
             return cls()
 
 

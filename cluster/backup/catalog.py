@@ -148,13 +148,13 @@ def number_of(path: str) -> int | None:
     return int(text) if text.isascii() and text.isdigit() else None
 
 
-def in_parallel(work: Callable[[_T], _R], items: Iterable[_T]) -> Iterator[_R]:
+def in_parallel[T, R](work: Callable[[_T], _R], items: Iterable[_T]) -> Iterator[_R]:
     """Yield the result for each item, in order, while the next few are computed in threads."""
 
     def start(item: _T) -> BackgroundTask[_R]:
         return BackgroundTask("backup-fetch", lambda pause: work(item), UNTHROTTLED)
 
-    tasks = deque[BackgroundTask[_R]]()
+    tasks = deque[BackgroundTask[R]]()
     for item in items:
         tasks.append(start(item))
         if len(tasks) >= TRANSFERS_MAX:
@@ -163,7 +163,7 @@ def in_parallel(work: Callable[[_T], _R], items: Iterable[_T]) -> Iterator[_R]:
         yield result_of(tasks.popleft())
 
 
-def result_of(task: BackgroundTask[_R]) -> _R:
+def result_of[R](task: BackgroundTask[_R]) -> _R:
     """Wait for a task, and return its result or raise its error."""
     task.join()
     _ = task.ready  # reading the property raises the task's error

@@ -158,7 +158,7 @@ def _read_ca_bundle() -> tuple[bytes, str]:
     try:
         content = as_ascii(Path(path).read_bytes())
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=content.decode())
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         return b"", f"correct AWS_CA_BUNDLE: {path} holds no PEM certificate"
     except OSError as error:
         return b"", f"correct AWS_CA_BUNDLE: {path} cannot be read: {error.strerror}"

@@ -418,7 +418,7 @@ class Writer:
                     break
                 if is_drained:
                     self._wait_until(min(until_s, feed.monotonic() + LOG_POLL_S))
-        except (StoppedError, ClusterUnavailableError, LogGapError, NewShardError):
+        except StoppedError, ClusterUnavailableError, LogGapError, NewShardError:
             if not needs_cut:
                 # Save the entries that were read so far. If the cluster is lost, they exist nowhere else.
                 self._commit_log(previous, tails)

@@ -214,7 +214,7 @@ class ShardClient(ControlClient):
                 reply: Reply[Any] | None = await part.future
                 if time_slice.is_used_up():  # many requests may have been woken together
                     await time_slice.wait_for_next()
-            except (asyncio.CancelledError, ClusterError):
+            except asyncio.CancelledError, ClusterError:
                 self._abandon_part(part)
                 raise
             finally:
@@ -479,6 +479,6 @@ def _longest_wait_ms(operation: Operation) -> int:
     return wait_ms if wait_ms >= 0 else WAIT_MS_MAX
 
 
-def _result_of(future: asyncio.Future[_R]) -> _R | None:
+def _result_of[R](future: asyncio.Future[_R]) -> _R | None:
     """Return the future's result if it has one, otherwise None."""
     return future.result() if future.done() and not future.cancelled() and future.exception() is None else None

@@ -227,7 +227,7 @@ class ControlClient:
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 result = await response
-        except (TimeoutError, ClusterError):
+        except TimeoutError, ClusterError:
             outcome: Literal["not_done", "unknown"] = "unknown" if change.sent_to is not None else "not_done"
             raise ClusterError(outcome, "the cluster did not answer in time") from None
         finally:

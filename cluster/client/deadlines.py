@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 GRANULARITY_S = 0.05
 """Maximum delay with which an expired deadline is noticed."""
@@ -12,7 +12,7 @@ GRANULARITY_S = 0.05
 _T = TypeVar("_T")
 
 
-class Deadlines(Generic[_T]):
+class Deadlines[T]:
     """Calls `expire` for each waiter whose deadline has passed."""
 
     def __init__(self, expire: Callable[[_T], None]) -> None:

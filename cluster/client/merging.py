@@ -37,7 +37,7 @@ from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Settled, s
 from trimaran.storage.options import Run, append_runs
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeIs
+    from typing import TypeIs
 
 MERGED_MESSAGES_MAX = 256
 """Messages per merged operation. This is the most that a leader puts into one entry if it handles them one by one."""

@@ -50,7 +50,7 @@ def tcp_state(connection: Connection) -> TcpState | None:
     try:
         info = raw.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
         segments, since_ack_ms, mean_us, deviation_us = _TCP_INFO.unpack(info)
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return None
     return TcpState(since_ack_ms / 1e3 if segments else 0.0, (mean_us + 4 * deviation_us) / 1e6)
 

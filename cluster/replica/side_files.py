@@ -73,7 +73,7 @@ def read_members(directory: Path) -> Membership | None:
     """Read the recorded membership, which excludes changes that may be truncated. Return None if it is unknown."""
     try:
         return msgspec.json.decode((directory / _MEMBERS_FILE).read_bytes(), type=Membership)
-    except (FileNotFoundError, msgspec.MsgspecError):
+    except FileNotFoundError, msgspec.MsgspecError:
         return None
 
 

@@ -47,7 +47,7 @@ async def _post(http: aiohttp.ClientSession, url: str, batch: tuple[Notification
     try:
         async with http.post(url, json=batch) as response:
             return response.status == 202
-    except (aiohttp.ClientError, TimeoutError):
+    except aiohttp.ClientError, TimeoutError:
         return False
 
 

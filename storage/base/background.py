@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from typing import Generic, NamedTuple, TypeVar, cast
+from typing import NamedTuple, TypeVar, cast
 
 PAUSE_S = 0.0005
 """Minimum pause between two steps. It releases the GIL, so that a waiting thread runs immediately."""
@@ -72,7 +72,7 @@ class StoppedError(Exception):
     """Raised inside a task that has been cancelled."""
 
 
-class BackgroundTask(Generic[_T]):
+class BackgroundTask[T]:
     """A task that runs in its own thread and is polled by the tick.
 
     `work(pause)` runs in the thread and must call `pause(bytes)` often. That call throttles the task, and raises

@@ -50,7 +50,7 @@ _T = TypeVar("_T")
 _G = TypeVar("_G", bound=_Guarded)
 
 
-def fail_stop(method: Callable[Concatenate[_G, _P], _T]) -> Callable[Concatenate[_G, _P], _T]:
+def fail_stop[G: _Guarded, **P, T](method: Callable[Concatenate[_G, _P], _T]) -> Callable[Concatenate[_G, _P], _T]:
     """Apply the rule to a method, through its object's `_guard`."""
 
     @wraps(method)

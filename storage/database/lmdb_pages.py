@@ -44,7 +44,7 @@ def is_truncated(path: Path, last_page: int, page_bytes: int) -> bool:
     try:
         end = pages.file_bytes // page_bytes
         return last_page >= end and len({each for each in pages.free() if end <= each <= last_page}) <= last_page - end
-    except (BrokenPagesError, struct.error):
+    except BrokenPagesError, struct.error:
         return True
     finally:
         pages.close()

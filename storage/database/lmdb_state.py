@@ -99,7 +99,7 @@ def shrink(folder: Path) -> None:
         with copy.open("wb") as file:
             tables.env.copyfd(file.fileno(), compact=True)
             os.fsync(file.fileno())
-    except (Error, OSError):
+    except Error, OSError:
         copy.unlink(missing_ok=True)
         return
     finally:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import lmdb
 import msgspec
@@ -37,9 +37,9 @@ _DAMAGE = (
     *(lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.VersionMismatchError),
     *(lmdb.IncompatibleError, lmdb.CursorFullError, lmdb.PageFullError, lmdb.ProblemError, lmdb.BadTxnError),
 )
-Transaction: TypeAlias = "lmdb.Transaction[memoryview]"
-Database: TypeAlias = "lmdb._Database"
-Cursor: TypeAlias = "lmdb.Cursor[memoryview]"
+type Transaction = "lmdb.Transaction[memoryview]"
+type Database = "lmdb._Database"
+type Cursor = "lmdb.Cursor[memoryview]"
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_checkpoint = msgspec.msgpack.Decoder(Checkpoint).decode

@@ -10,7 +10,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from math import inf
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 import msgspec
 from isal.isal_zlib import crc32
@@ -70,7 +70,7 @@ _decode_checkpoint = msgspec.msgpack.Decoder(_Checkpoint).decode
 _decode_entries = msgspec.msgpack.Decoder(Entries).decode
 
 
-class _Table(Generic[_K, _V]):
+class _Table[K, V]:
     """A dictionary with an undo log of the changes since the last commit."""
 
     def __init__(self, values: dict[_K, _V]) -> None:

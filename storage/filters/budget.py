@@ -39,7 +39,7 @@ class Budget:
         return self.left <= 0 or self._is_out_of_time()
 
 
-def run_to_completion(work: Resumable[T]) -> T:
+def run_to_completion[T](work: Resumable[T]) -> T:
     """Run a resumable computation to its end without pausing, and return its result."""
     while True:
         try:

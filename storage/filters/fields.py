@@ -103,7 +103,7 @@ def _json(data: bytes) -> Any:
         return TOO_COMPLEX
     try:
         return _decode_json(data.decode(errors="replace").removeprefix("\ufeff"))
-    except (RecursionError, InvalidOperation):  # too deep, or an exponent is too large
+    except RecursionError, InvalidOperation:  # too deep, or an exponent is too large
         return TOO_COMPLEX
     except json.JSONDecodeError:
         return None

@@ -191,5 +191,5 @@ def read_address(text: str) -> tuple[int, int] | None:
         if ":" in text:
             return 6, int.from_bytes(socket.inet_pton(socket.AF_INET6, text))
         return 4, int.from_bytes(socket.inet_pton(socket.AF_INET, text))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None

@@ -179,7 +179,7 @@ def encode_record(
     return sized.ljust(round_up_to_page(len(sized), page_bytes), b"\0")
 
 
-def decode_record(kind: type[_T], data: bytes | memoryview, salt: int, position: int) -> _T | None:
+def decode_record[T](kind: type[_T], data: bytes | memoryview, salt: int, position: int) -> _T | None:
     """Decode the record at the start of `data`, or return None if it is damaged."""
     if len(data) < _RECORD.size:
         return None

@@ -62,7 +62,7 @@ _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
 
-def _fail_stop(method: Callable[Concatenate[DiskLog, _P], _T]) -> Callable[Concatenate[DiskLog, _P], _T]:
+def _fail_stop[**P, T](method: Callable[Concatenate[DiskLog, _P], _T]) -> Callable[Concatenate[DiskLog, _P], _T]:
     """Stop the log at the first disk error. That call and every later write raise `StorageFailure`."""
 
     @wraps(method)

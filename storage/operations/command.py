@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Generic, Self, TypeVar, cast
+from typing import Any, ClassVar, Self, TypeVar, cast
 
 import msgspec
 
@@ -14,7 +14,7 @@ from trimaran.storage.rights import Need, Right
 _OutcomeT_co = TypeVar("_OutcomeT_co", covariant=True)
 
 
-class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=True):
+class Returns[OutcomeT_co](msgspec.Struct, array_like=True, frozen=True):
     """An operation or a query. The type argument is its outcome when it is not refused.
 
     Queries derive from this class directly. The argument only serves the type checker, which uses it to infer the

@@ -91,7 +91,7 @@ from trimaran.storage.operations.workflows.queries import WorkflowQuery, Workflo
 from trimaran.storage.rights import Need, Right
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeIs, TypeVar
+    from typing import TypeIs, TypeVar
 
 ITEM_HEADER = struct.Struct("<QQII")
 ENTRY_HEADER = struct.Struct("<BQ")

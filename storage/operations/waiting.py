@@ -18,7 +18,7 @@ def wait_ms_of(operation: Returns[Any]) -> int:
     return wait_ms
 
 
-def with_wait(operation: _O, wait_ms: int) -> _O:
+def with_wait[O: Returns[Any]](operation: _O, wait_ms: int) -> _O:
     """Return a long poll with another wait."""
     inner: Any = operation.inner
     return operation.with_inner(replace(inner, wait_ms=wait_ms))

@@ -154,7 +154,7 @@ class Page:
 def _excerpt(stored: StoredMessage) -> str | None:
     try:
         is_binary = bool(stored.properties) and decode_properties(bytes(stored.properties)).binary
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         # The properties cannot be decoded, although their checksum is right: they were already malformed when they were
         # stored. Treat the body as binary, so that no excerpt is shown.
         is_binary = True

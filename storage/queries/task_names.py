@@ -98,7 +98,7 @@ def nested(value: msgspec.Raw) -> Nested:
     """Decode a JSON object that is nested in an `Envelope`. If `value` is not a valid object, return `Nested()`."""
     try:
         return msgspec.json.decode(value, type=Nested) if is_object(value) else Nested()
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return Nested()
 
 
@@ -137,7 +137,7 @@ def find_call(body: bytes | memoryview) -> Call | None:
     """Return the task call that a message body describes, or None if the body is not JSON of a known task library."""
     try:
         envelope = _decode_envelope(a2b_base64(body) if body[:3] == _BASE64_OBJECT else body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if is_object(envelope.arguments):
         name = _decode_string(envelope.task)

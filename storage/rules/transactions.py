@@ -73,7 +73,7 @@ class UndoLog(State):
                 self._state.put(key, value)
 
 
-def all_or_nothing(work: UnitOfWork, do: Callable[[], T | Refused]) -> T | Refused:
+def all_or_nothing[T](work: UnitOfWork, do: Callable[[], T | Refused]) -> T | Refused:
     """Call `do`, and roll back all its changes if it returns a refusal."""
     work.write_back()
     state = work.state

@@ -84,7 +84,7 @@ class Streams:
             try:
                 async with asyncio.timeout(OPEN_TIMEOUT_S):
                     socket = await http.ws_connect(f"{url}/v1/stream", max_msg_size=0)
-            except (aiohttp.ClientError, OSError):
+            except aiohttp.ClientError, OSError:
                 return None
             if url in self._streams and self._streams[url].is_open:  # Another caller was faster.
                 await socket.close()

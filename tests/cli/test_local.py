@@ -88,7 +88,7 @@ class Local:
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{self.port + number}/readyz", timeout=2) as answer:
                 return bool(answer.status == 200)
-        except (OSError, urllib.error.URLError):
+        except OSError, urllib.error.URLError:
             return False
 
 

@@ -102,7 +102,7 @@ class Machines:
                 session.request(method, url, json=document, ssl=context, **options) as response,
             ):
                 return response.status, await response.json()
-        except (aiohttp.ClientConnectionError, TimeoutError):
+        except aiohttp.ClientConnectionError, TimeoutError:
             return 0, None
 
     async def connected(self, urls: Sequence[str], **options) -> None:

@@ -131,7 +131,7 @@ class Client:
             async with self.site.http.request(method, self.site.url(machine) + path, data=data, headers=headers) as got:
                 codec = msgspec.msgpack if "msgpack" in got.content_type else msgspec.json
                 return got.status, codec.decode(body) if (body := await got.read()) else None
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             return 0, None
 
     async def _stream(self, machine: Machine):

@@ -45,7 +45,7 @@ class Journal:
         self._writes = [Write(range(0), -inf, -inf)]
 
     @classmethod
-    async def create(cls, client: Client) -> "Journal":
+    async def create(cls, client: Client) -> Journal:
         journal = cls(client)
         await client.request("PUT", journal._path, {"retention_ms": 366 * 86_400_000, "lease_ms": 3_600_000})
         for _ in range(4):

@@ -60,7 +60,7 @@ class Plan(msgspec.Struct, frozen=True):
     """The procedures that are drawn before all others, once each, where they apply."""
 
     @classmethod
-    def draw(cls, seed: int, length: int, first: str | None = None) -> "Plan":
+    def draw(cls, seed: int, length: int, first: str | None = None) -> Plan:
         """Draw the plan of a seed. `first` overrides the release on which the cluster starts."""
         rng = random.Random(f"plan/{seed}")
         drawn = ""

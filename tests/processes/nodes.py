@@ -104,7 +104,7 @@ class Node:
         for path in Path("/proc").glob("[0-9]*/stat"):
             try:
                 fields = path.read_text().rpartition(")")[2].split()
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 continue
             state, group, threads = fields[0], int(fields[2]), int(fields[17])
             if group == self.process.pid and (state not in "ZX" or threads > 1):
@@ -201,7 +201,7 @@ class Cluster:
             ) as response:
                 data = await response.read()
                 return response.status, json.loads(data) if data else None
-        except (aiohttp.ClientError, ConnectionError, TimeoutError):
+        except aiohttp.ClientError, ConnectionError, TimeoutError:
             return 0, None
 
     async def ok(self, name: str, method: str, path: str, document: Any = None, **headers: str) -> Any:

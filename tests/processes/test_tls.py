@@ -162,7 +162,7 @@ async def attack(port: int, payload: bytes, context: ssl.SSLContext | None = Non
             reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
             writer.write(payload)
             return await reader.read()
-    except (ConnectionError, ssl.SSLError):
+    except ConnectionError, ssl.SSLError:
         return b""
     finally:
         if writer is not None:

@@ -54,7 +54,7 @@ TESTS_EVERY_RELEASE = os.environ.get("TEST_EVERY_RELEASE") == "1"
 """Set by `make test-upgrades`. Otherwise the costly tests take a sample, so that a release does not lengthen CI."""
 
 
-def sample(cases: list[T], *positions: int) -> list[T]:
+def sample[T](cases: list[T], *positions: int) -> list[T]:
     """Return the cases at these positions, or all of them in `make test-upgrades`."""
     return cases if TESTS_EVERY_RELEASE else [cases[position] for position in positions]
 

@@ -653,7 +653,7 @@ class World:
                 self.oracle.count(f"refused {refused.code}")
                 if refused.code not in RETRYABLE:
                     return False
-            except (ClusterError, BrokenError):
+            except ClusterError, BrokenError:
                 pass
             else:
                 self.say("", f"--- {verb} {name} is done")

@@ -203,7 +203,7 @@ class Run:
                 skipped = await self._send_to_waiting(name, queue, filter_id, list(PROPERTIES))
                 self.probes += 1
                 left = await world.ask(name, Receive(queue, 100, 600_000, self.probes))
-            except (ClusterError, BrokenError):
+            except ClusterError, BrokenError:
                 # a leftover receive on an earlier probe queue could steal the messages
                 queue = f"probe-{name}-{self.probes}"
                 await self.world.outside.rest(0.05)

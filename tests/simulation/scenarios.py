@@ -258,7 +258,7 @@ def read_after_failover(world: World, leader: Machine, follower: Machine, others
         asked_index = oracle.seen_index
         try:
             reply = await world.ask(name, GetQueue(queue), timeout_ms=10_000)
-        except (ClusterError, BrokenError):
+        except ClusterError, BrokenError:
             return
         oracle.read_counts(queue, asked_index, counts(reply.outcome))
 

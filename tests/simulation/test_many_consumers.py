@@ -66,7 +66,7 @@ class Crowd:
                     self.acked.add(delivery.message_id)
                     self.longest_s = max(self.longest_s, self.cluster.now_s - self.moved_s)
                     self.moved_s = self.cluster.now_s
-            except (ClusterError, BrokenError, asyncio.CancelledError):
+            except ClusterError, BrokenError, asyncio.CancelledError:
                 await world.outside.rest(0.001)
 
 

@@ -91,7 +91,7 @@ def tick(store: Store) -> Iterator[Store]:
     store.commit()
 
 
-def at_level(store: _Store, level: int = LEVEL_MAX) -> _Store:
+def at_level[_Store: Store](store: _Store, level: int = LEVEL_MAX) -> _Store:
     """Put an empty store at `level`, as a new cluster's first entry does."""
     if level > LEVEL_MIN:
         with tick(store):
@@ -154,7 +154,7 @@ def live_bodies(store: Store) -> dict[int, bytes]:
 # --- background tasks and snapshot transfers --------------------------------------------------------------------------
 
 
-def finished(work: _Work) -> _Work:
+def finished[Work: (Snapshot, BackgroundRead, BodyReader)](work: _Work) -> _Work:
     """Wait for a snapshot, digest or body read to finish, and return it."""
     join = getattr(work, "join", None)
     if join is not None:

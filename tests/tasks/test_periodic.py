@@ -65,7 +65,7 @@ def test_cron_check_agrees_with_the_cluster():
 def is_accepted(check, expression):
     try:
         check(expression)
-    except (ValueError, ScheduleError):
+    except ValueError, ScheduleError:
         return False
     return True
 

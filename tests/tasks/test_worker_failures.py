@@ -122,7 +122,7 @@ async def test_supervisor_replaces_killed_workers_and_none_outlives_it(cluster: 
         def is_worker(pid: int) -> bool:
             try:
                 return b"spawn_main" in Path(f"/proc/{pid}/cmdline").read_bytes()
-            except (FileNotFoundError, ProcessLookupError):  # it has just been reaped
+            except FileNotFoundError, ProcessLookupError:  # it has just been reaped
                 return False
 
         def children() -> list[int]:

@@ -120,7 +120,7 @@ def fetch(client: Client, result_id: str, outbox: str | None = None) -> tuple[Re
             if outbox and (waiting := waiting_message(outbox, queue, number)):
                 return _update({}, waiting), "READY"
             number = str(client.request("GET", f"/v1/queues/{queue}/await?key={number}")["message_id"])
-        except (NotFound, ValueError, TypeError, KeyError):
+        except NotFound, ValueError, TypeError, KeyError:
             raise missing from None
     if not (NAME.fullmatch(queue) and re.fullmatch("[1-9][0-9]{0,14}", number)):
         raise missing
@@ -139,7 +139,7 @@ def fetch(client: Client, result_id: str, outbox: str | None = None) -> tuple[Re
         if message is not None:
             record = _update(record, message)
         attempts = len(record["worker_ids"])
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         # Nothing is stored, or the message is not a Django task.
         raise missing from None
     if completion["state"] not in ("gone", "dead"):

@@ -525,6 +525,6 @@ def _delete_own_queues() -> None:
             try:
                 with create_client(retry_timeout=0) as client, suppress(NotFound):
                     LOOP.run(asyncio.wait_for(_delete_unless_shared(client, name, presence), DISCARD_TIMEOUT_S))
-            except (TrimaranError, TimeoutError):
+            except TrimaranError, TimeoutError:
                 # Skip the remaining queues, so that the exit is not delayed. They are left to expire.
                 return

@@ -86,7 +86,7 @@ class TaskQueues:
         """
         try:
             labels = dict(json.loads((await queue.wait_for(key=task_id, timeout=0))["note"])["labels"])
-        except (NotFound, AccessDenied, TimeoutError, KeyError, TypeError, ValueError):
+        except NotFound, AccessDenied, TimeoutError, KeyError, TypeError, ValueError:
             return
         selected = self._queue_for(labels)
         if queue.name in (selected.name, self.late(selected).name):

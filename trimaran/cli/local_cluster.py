@@ -102,7 +102,7 @@ class LocalNode:
         try:
             with _WITHOUT_PROXY.open(f"{self.url}/readyz", timeout=1) as response:
                 return bool(response.status == 200)
-        except (OSError, urllib.error.URLError):
+        except OSError, urllib.error.URLError:
             return False
 
 

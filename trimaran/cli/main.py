@@ -190,7 +190,7 @@ def installed_app() -> App:
         try:
             check_platform([name])
             app[name]  # imports the command
-        except (ImportError, UsageError):
+        except ImportError, UsageError:
             del app[name]
     return app
 

@@ -71,7 +71,7 @@ def change_matching(
             done.update(part["messages"])
             failed.update(part["failed"])
             as_of = part.get("as_of")
-    except (CommandError, KeyboardInterrupt):
+    except CommandError, KeyboardInterrupt:
         if done and not dry_run:
             print_stderr(f"{_PARTICIPLES[action]} at least {_describe(done, queue)}. Repeat the command for the rest")
         raise

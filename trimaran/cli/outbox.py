@@ -251,7 +251,7 @@ def _report(action: str, ids: tuple[int, ...], changed: list[int], as_json: bool
         )
 
 
-def _with_store(database: Database, work: Callable[[Store], Awaitable[T]]) -> T:
+def _with_store[T](database: Database, work: Callable[[Store], Awaitable[T]]) -> T:
     async def run() -> T:
         async with Store(database) as store:
             return await work(store)

@@ -206,7 +206,7 @@ class _Loop:
                 await connections.close()
 
 
-def _start_task(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T], result: _Result[T]) -> None:
+def _start_task[T](loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T], result: _Result[T]) -> None:
     """Run a coroutine as a task, and link the task and the future in both directions."""
 
     def on_task_done(task: asyncio.Task[T]) -> None:
@@ -250,6 +250,6 @@ if sys.platform != "win32":
     os.register_at_fork(after_in_child=LOOP.check_fork)
 
 
-def in_background(coroutine: Coroutine[Any, Any, T]) -> T:
+def in_background[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on the shared background loop and return its result."""
     return LOOP.run(coroutine)

@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 from urllib.parse import quote
 from uuid import uuid4
 
@@ -52,7 +52,7 @@ class AckCarrier(Protocol):
         """Send the acks. The result is the response of an ack request, or None if they must be sent again."""
 
 
-class BaseQueue(Generic[T]):
+class BaseQueue[T]:
     """A queue's name and body codec, and the requests that settle its messages."""
 
     def __init__(self, client: BaseClient, name: str, body_type: type[T] | None) -> None:

@@ -7,7 +7,7 @@ import re
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from copy import copy
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from trimaran.client.errors import APIError, TrimaranError, Unencodable
 
@@ -21,7 +21,7 @@ B = TypeVar("B")
 _INVALID_INDEX = re.compile(r"^\$\.messages\[(\d+)\]")
 
 
-class Batcher(Generic[A, B]):
+class Batcher[A, B]:
     """Combines individually submitted items into calls of `send_batch`. It never waits for a batch to fill.
 
     The optional function `group` returns the name of an item's group, or "" if the item has no group. The items of one
@@ -164,7 +164,7 @@ class Batcher(Generic[A, B]):
         return batch[len(batch) // 2 :]
 
 
-def _fail(batch: Iterable[tuple[A, asyncio.Future[B]]], error: BaseException) -> None:
+def _fail[A, B](batch: Iterable[tuple[A, asyncio.Future[B]]], error: BaseException) -> None:
     """Fail every future in the batch. Each gets its own copy of a client error, so that tracebacks stay separate."""
     for _, future in batch:
         if future.done():

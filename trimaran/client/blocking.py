@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar, Unpack, overload
+from typing import Any, Self, TypeVar, Unpack, overload
 
 from trimaran.client.background import CLIENTS, LOOP
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
@@ -136,7 +136,7 @@ class Client:
         self.close()
 
 
-class Queue(Generic[T]):
+class Queue[T]:
     """A handle for a queue, returned by `Client.queue`. `AsyncQueue` documents each method's arguments and errors."""
 
     def __init__(self, client: Client, name: str, body_type: type[T] | None) -> None:
@@ -201,7 +201,7 @@ class Queue(Generic[T]):
         lease: Duration | None = None,
         consumer: str = "",
         where: Mapping[str, Any] | None = None,
-    ) -> Generator[Message[T], None, None]:
+    ) -> Generator[Message[T]]:
         """Iterate over messages as they arrive, indefinitely. Process each one in a `with message:` block."""
         receiver = Receiver(self.core, prefetch, receive_params(lease, consumer, where))
         try:
@@ -334,7 +334,7 @@ class Queue(Generic[T]):
         LOOP.run(self.core.delete_push_target())
 
 
-class Topic(Generic[T]):
+class Topic[T]:
     """A handle for a topic, returned by `Client.topic`. `AsyncTopic` documents each method's arguments and errors."""
 
     def __init__(self, client: Client, name: str, body_type: type[T] | None) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Collection, Mapping
-from typing import Any, Generic, TypeVar, is_typeddict
+from typing import Any, TypeVar, is_typeddict
 
 import msgspec
 
@@ -29,7 +29,7 @@ class Unlabelled(str):
     """A body in the format of a library, such as a task's call, which is sent without a media type."""
 
 
-class BodyCodec(Generic[T]):
+class BodyCodec[T]:
     """Encodes and decodes bodies of one type. `str` and `bytes` are sent unchanged, and all other types as JSON.
 
     Supported types include dataclasses, msgspec structs, pydantic models, lists and numbers. The attribute
@@ -124,7 +124,7 @@ def _find_loss(value: Any, text: str) -> Change | None:
 def _find_change(value: Any, text: str, value_type: Any) -> Change | None:
     try:
         received = from_json(text, value_type)
-    except (TypeError, NameError):  # msgspec cannot decode this type, so the readers use another one.
+    except TypeError, NameError:  # msgspec cannot decode this type, so the readers use another one.
         return _find_loss(value, text)
     if is_identical(value, received):
         return None

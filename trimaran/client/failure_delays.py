@@ -32,7 +32,7 @@ def delay_ms_of(delay: Duration) -> int | None:
     """Convert the delay of a returned message. A negative one is already over. None if the cluster would reject it."""
     try:
         delay_ms = max(0, milliseconds(delay))
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return None
     return delay_ms if delay_ms <= DELAY_MS_MAX else None
 

@@ -148,7 +148,7 @@ class Leases:
             results = response.document["results"]
         except NotFound:
             results = [{"status": "stale"}] * len(messages)
-        except (APIError, Unavailable, TimeoutError):
+        except APIError, Unavailable, TimeoutError:
             # Later ticks retry the extension, until the leases expire.
             return
         for message, result in zip(messages, results, strict=True):

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar, Unpack
+from typing import Any, Self, TypeVar, Unpack
 
 from trimaran.client.base_queue import Ack, BaseQueue
 from trimaran.client.errors import APIError, Conflict, DeadLetter, LeaseLost, NotFound, RetryLater, Unavailable
@@ -42,7 +42,7 @@ def fit_reason(reason: str) -> str:
     return encoded[:REASON_BYTES_MAX].decode(errors="ignore")
 
 
-class BaseMessage(Generic[T]):
+class BaseMessage[T]:
     """The fields of a received message, shared by the blocking and asyncio classes.
 
     Attributes:
@@ -465,7 +465,7 @@ class AsyncTransaction:
         self.trace = self.trace or current_trace()
 
 
-def messages_of(queue: BaseQueue[T], response: Response, lease_ms: int) -> list[AsyncMessage[T]]:
+def messages_of[T](queue: BaseQueue[T], response: Response, lease_ms: int) -> list[AsyncMessage[T]]:
     """Wrap the messages of a receive's response, or of a delivery on a stream."""
     document, is_repeat = response
     remaining_ms = document.get("lease_remaining_ms")

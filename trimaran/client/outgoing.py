@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Generic, TypeVar, Unpack
+from typing import Any, TypeVar, Unpack
 
 from trimaran.client.codec import BodyCodec
 from trimaran.client.options import Options
@@ -12,7 +12,7 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 
-class Outgoing(Generic[T_co]):
+class Outgoing[T_co]:
     """A body with its own options, for `send_batch`.
 
         queue.send_batch([Outgoing(row, group=row["customer"], dedup_id=row["id"]) for row in rows])
@@ -31,7 +31,7 @@ class Outgoing(Generic[T_co]):
         return f"Outgoing({self.body!r}{options})"
 
 
-def encode_batch(codec: BodyCodec[T], bodies: Iterable[T | Outgoing[T]], shared: Options) -> list[dict[str, Any]]:
+def encode_batch[T](codec: BodyCodec[T], bodies: Iterable[T | Outgoing[T]], shared: Options) -> list[dict[str, Any]]:
     """Return a batch's messages in the format of the HTTP API. Raises `TypeError` and `ValueError`."""
     if isinstance(bodies, str | bytes | Mapping):
         raise TypeError(f"send_batch takes a list of bodies, not {type(bodies).__name__}: for one body, call send")

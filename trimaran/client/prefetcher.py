@@ -227,7 +227,7 @@ class Prefetcher:
         while self._fetched:
             try:
                 oldest = next(iter(self._fetched))
-            except (RuntimeError, StopIteration):
+            except RuntimeError, StopIteration:
                 # The event loop's thread changed the buffer during this lookup. Try again.
                 continue
             if (message := self.take_by_receipt(oldest)) is not None:

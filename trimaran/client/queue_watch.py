@@ -115,7 +115,7 @@ class QueueWatch:
             self._outage_began_s = math.inf
         except TimeoutError:
             raise TimeoutError(f"the cluster did not say in time whether queue {self._queue} is done") from None
-        except (Unavailable, TooManyRequests):
+        except Unavailable, TooManyRequests:
             self._outage_began_s = min(self._outage_began_s, now_s())
             if not self._first or now_s() - self._outage_began_s > OUTAGE_S:
                 raise

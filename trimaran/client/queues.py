@@ -171,7 +171,7 @@ class AsyncQueue(BaseQueue[T]):
         lease: Duration | None = None,
         consumer: str = "",
         where: Mapping[str, Any] | None = None,
-    ) -> AsyncGenerator[AsyncMessage[T], None]:
+    ) -> AsyncGenerator[AsyncMessage[T]]:
         """Iterate over messages as they arrive, indefinitely. Outages are logged and retried.
 
             async for message in queue.receive():

@@ -7,7 +7,7 @@ import logging
 import time
 from collections import deque
 from contextlib import suppress
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.errors import Unavailable
@@ -23,7 +23,7 @@ AWAY_S = 0.5
 log = logging.getLogger("trimaran")
 
 
-class Receiver(Generic[T]):
+class Receiver[T]:
     """Returns a queue's messages one at a time, and keeps receiving through outages of any length.
 
     A consumer with long work gets messages only while it waits for one, so it takes none from idle consumers. With

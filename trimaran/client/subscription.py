@@ -8,7 +8,7 @@ import random
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.errors import Unavailable, Unencodable
@@ -48,7 +48,7 @@ def receive_params(
     return params | ({"consumer": consumer} if consumer else {}) | ({"filter": where} if where is not None else {})
 
 
-class Subscription(Generic[T]):
+class Subscription[T]:
     """Delivers as many messages as its owner has asked for with `set_credit`, through node failures.
 
     Args:

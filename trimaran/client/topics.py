@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from copy import deepcopy
-from typing import Any, Generic, Self, TypeVar, Unpack
+from typing import Any, Self, TypeVar, Unpack
 from urllib.parse import quote
 
 from trimaran.client.base_client import BaseClient
@@ -20,7 +20,7 @@ from trimaran.client.transport.attempts import Request
 T = TypeVar("T")
 
 
-class AsyncTopic(Generic[T]):
+class AsyncTopic[T]:
     """A handle for a topic, returned by `AsyncClient.topic`.
 
     Each published message is copied to the queue of every matching subscription.

@@ -76,7 +76,7 @@ def isolate_loop() -> None:
     previous = greenlet.settrace(on_switch)
 
 
-async def call_in_thread(function: Callable[[], T], name: str) -> T:
+async def call_in_thread[T](function: Callable[[], T], name: str) -> T:
     """Call a blocking function in a thread of its own, or on the event loop where no thread can be started.
 
     Unlike asyncio's thread pool, this still works after the main thread has ended.

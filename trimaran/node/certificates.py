@@ -148,7 +148,7 @@ def _is_issued(directory: Path, node: str, authorities: list[x509.Certificate], 
             and all(map(_has_signed, authorities, chain))
             and (_common_name(chain[0]), chain[0].public_key()) == (node, key.public_key())
         )
-    except (OSError, ValueError, TypeError, UnsupportedAlgorithm, CertificateError):
+    except OSError, ValueError, TypeError, UnsupportedAlgorithm, CertificateError:
         return False
 
 
@@ -437,6 +437,6 @@ def _hosts(certificate: x509.Certificate) -> list[str]:
 def _has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(authority)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True

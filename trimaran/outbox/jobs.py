@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from contextlib import suppress
-from typing import Any, Generic, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
@@ -69,7 +69,7 @@ def _remaining_s(until_s: float) -> float | None:
     return None if until_s == math.inf else max(0.0, until_s - now_s())
 
 
-class OutboxJob(Generic[T, H]):
+class OutboxJob[T, H]:
     """A handle for a task or a workflow, returned by `Outbox.enqueue`. Wait on it only after the commit.
 
     Attributes:
@@ -108,7 +108,7 @@ class OutboxJob(Generic[T, H]):
         return f"<outbox job {self.id}>"
 
 
-class AsyncOutboxJob(Generic[T, H]):
+class AsyncOutboxJob[T, H]:
     """The asyncio version of `OutboxJob`, returned by `AsyncOutbox.enqueue`."""
 
     def __init__(self, ref: PendingRef) -> None:

@@ -21,7 +21,7 @@ def connection_for_supervisor(app: App) -> dict[str, Any]:
     if isinstance(key, TemporaryKey) and key.token is not None:
         try:
             key = replace(key, token=partial(_call, pickle.dumps(key.token), sys.path))
-        except (pickle.PicklingError, AttributeError, TypeError):
+        except pickle.PicklingError, AttributeError, TypeError:
             raise ValueError(
                 "the worker's supervisor cannot import the token function: define it at the top level of a module"
             ) from None

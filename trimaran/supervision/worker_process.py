@@ -289,7 +289,7 @@ def _name_of(message: AsyncMessage[str]) -> str:
     """Return the name of a message's task, or "" if the message is not a task call."""
     try:
         return _read_name(message.body).task
-    except (ValueError, msgspec.DecodeError, RecursionError):
+    except ValueError, msgspec.DecodeError, RecursionError:
         return ""
 
 

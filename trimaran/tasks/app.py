@@ -127,7 +127,7 @@ class App:
         self.logged_warnings: set[str] = set()
         """Internal: the warnings about queues and schedules that were already logged, so that none is repeated."""
         self.client = Client(urls, key=self.key, ca=self._ca, retry_timeout=self._retry_timeout_s)
-        self._clients: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[AsyncClient, AsyncGenerator[None, None]]]
+        self._clients: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[AsyncClient, AsyncGenerator[None]]]
         self._clients = WeakKeyDictionary()
         """The client of each event loop, with the generator that closes it when the loop shuts down."""
 
@@ -356,7 +356,7 @@ class App:
         await set_up_queue(self, queue)
 
 
-async def _close_with_loop(client: AsyncClient) -> AsyncGenerator[None, None]:
+async def _close_with_loop(client: AsyncClient) -> AsyncGenerator[None]:
     """Keep `client` open until the event loop shuts down, which closes all its asynchronous generators."""
     async with client:
         yield

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from trimaran.client.background import in_background
 from trimaran.client.blocking import Client
@@ -31,7 +31,7 @@ class Clients(Protocol):
         """Return the client of the running event loop."""
 
 
-class JobRef(Generic[T]):
+class JobRef[T]:
     """Identifies a job, and makes the requests for both `Job` and `AsyncJob`.
 
     Every request raises `NotFound` if the job belongs to another task. `is_checked` says that it is known not to.
@@ -117,7 +117,7 @@ class JobRef(Generic[T]):
         return await (await self._checked_queue(client)).history(self.id)
 
 
-class Job(Generic[T]):
+class Job[T]:
     """A handle for an enqueued task, returned by `Task.enqueue`.
 
     Attributes:
@@ -187,7 +187,7 @@ class Job(Generic[T]):
         return f"<job {self.id} of {self.queue}: {self._ref.signature.name}>"
 
 
-class AsyncJob(Generic[T]):
+class AsyncJob[T]:
     """The asyncio version of `Job`, returned by `Task.aenqueue`."""
 
     def __init__(self, ref: JobRef[T]) -> None:

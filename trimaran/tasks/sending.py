@@ -175,12 +175,12 @@ async def transact(
         return await commit()
 
 
-def within_timeout(app: Producer, request: Awaitable[T]) -> Awaitable[T]:
+def within_timeout[T](app: Producer, request: Awaitable[T]) -> Awaitable[T]:
     """Make `request` raise `Unavailable` if it takes longer than the application's `enqueue_timeout`."""
     return request if app.enqueue_timeout_s is None else _limited(request, app.enqueue_timeout_s)
 
 
-async def _limited(request: Awaitable[T], timeout_s: float) -> T:
+async def _limited[T](request: Awaitable[T], timeout_s: float) -> T:
     try:
         async with asyncio.timeout(timeout_s):
             return await request

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
+from annotationlib import Format
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cached_property, partial
@@ -17,13 +18,8 @@ from trimaran.client.values.records import classes_in
 from trimaran.tasks.values.codec import ValueCodec, has_details
 from trimaran.tasks.values.shapes import Shape, UnknownShape
 
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    # Annotations may refer to names that are defined later in the module.
-    _signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
-else:
-    _signature = inspect.signature
+# Annotations may refer to names that are defined later in the module.
+_signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
 
 TYPED = "typed result: "
 """Prefix of a note that holds a result together with the shape of its types. No JSON text begins like it."""

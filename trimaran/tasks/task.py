@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import copy
 from functools import update_wrapper
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack
+from typing import Any, ParamSpec, Protocol, TypeVar, Unpack
 
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
@@ -41,7 +41,7 @@ class TaskSender(Clients, Protocol):
         """Enqueue a call, and return the queue name and the message id."""
 
 
-class Task(Generic[P, R, T]):
+class Task[**P, R, T]:
     """A function registered with `@app.task`.
 
     `P` is the function's parameters and `R` its return type. `T` is the type of a job's result, which for an `async`
@@ -123,7 +123,7 @@ class Task(Generic[P, R, T]):
         return f"<task {self.name}>"
 
 
-class TaskWithOptions(Generic[P, T]):
+class TaskWithOptions[**P, T]:
     """A task with options for enqueuing, returned by `Task.using`."""
 
     def __init__(self, task: Task[P, Any, T], options: TaskOptions) -> None:
@@ -154,7 +154,7 @@ class TaskWithOptions(Generic[P, T]):
         return BoundTask(self._task, signature.bind((PREVIOUS,) if signature.has_parameters else (), {}), self._options)
 
 
-class BoundTask(Generic[T]):
+class BoundTask[T]:
     """A call of a task that has not been enqueued, returned by `Task.bind`. It can be used any number of times."""
 
     def __init__(self, task: Task[Any, Any, T], arguments: dict[str, Any], options: TaskOptions) -> None:

@@ -27,7 +27,7 @@ def check_unchanged(existing: Mapping[str, str], given: Mapping[str, str]) -> No
         raise invalid("Attributes Reason: Subscription already exists with different attributes")
 
 
-def with_attributes(put: _Put, attributes: dict[str, str]) -> _Put:
+def with_attributes[Put: (PutSubscription, PutHttpSubscription)](put: _Put, attributes: dict[str, str]) -> _Put:
     """Return the operation with validated attributes applied."""
     filter_ = attributes.get("FilterPolicy", put.filter)
     scope = attributes.get("FilterPolicyScope", SCOPE_NAMES[put.filter_on])

@@ -151,7 +151,7 @@ def _read_handle(handle: str) -> tuple[str, int]:
     """Return the queue and task number in a handle. The number is 0 for a foreign task id. Raises `AwsError`."""
     try:
         content = msgspec.json.decode(base64.b64decode(handle, validate=True), type=_Handle)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         content = None
     queue = None if content is None else queue_of_arn(content.source_arn)
     if content is None or queue is None:

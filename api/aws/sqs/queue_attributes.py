@@ -244,7 +244,7 @@ def _allow_policy(sources: list[str], location: Location = DEFAULT_LOCATION) -> 
 def _read(text: str, kind: Any) -> Any:
     try:
         return msgspec.json.decode(text, type=kind)
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return None
 
 

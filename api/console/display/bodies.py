@@ -57,7 +57,7 @@ def _pretty(text: str) -> Markup | None:
         return None
     try:
         compact = msgspec.json.format(text, indent=-1)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None
     marks = _TOKEN.sub("", compact)  # each bracket and each comma ends at most one line
     depths = accumulate(_DEPTH_CHANGES.get(mark, 0) for mark in marks)

@@ -85,7 +85,7 @@ def part_texts(name: str, text: str) -> dict[str, str]:
     """Return the fields of a compound setting's parts, for its canonical text. They are empty if it is not set."""
     try:
         parts = msgspec.structs.asdict(msgspec.json.decode(text, type=SETTINGS[name].compound))
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         parts = dict.fromkeys(PARTS[name]) | ({"kind": "none"} if name == "backoff" else {})
     return {f"{name}.{part}": text_of(part, value) for part, value in parts.items()}
 

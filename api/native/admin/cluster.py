@@ -84,7 +84,7 @@ async def start_scrub(request: web.Request) -> web.Response:
     return respond(request, ScrubStartedOut(asked_ms, shards or UNSET, failures or UNSET), 202)
 
 
-async def _by_shard(requests: Mapping[int, Awaitable[_T]]) -> tuple[dict[int, _T], list[ShardFailure]]:
+async def _by_shard[T](requests: Mapping[int, Awaitable[_T]]) -> tuple[dict[int, _T], list[ShardFailure]]:
     """Await one request per shard. The outage of one shard does not keep the others from doing their part."""
 
     async def attempt(shard: int) -> _T | ShardFailure:

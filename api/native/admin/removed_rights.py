@@ -47,7 +47,7 @@ async def _collect(*searches: AsyncIterator[str]) -> list[str]:
     try:
         for found in searches:
             warnings += [warning async for warning in found]
-    except (Problem, ClusterError):  # The change has taken effect, so the request must not fail.
+    except Problem, ClusterError:  # The change has taken effect, so the request must not fail.
         failure = "A shard did not respond. It applies the change once it runs, and trimaran doctor lists what stops."
         return [*warnings[:WARNINGS_MAX], failure]
     if len(warnings) > WARNINGS_MAX:

@@ -91,12 +91,12 @@ def structured(data: bytes, form: str) -> list[MessageIn | PackedMessageIn]:
     return [_structured(bytes(event), _PLACE.format(position=at)) for at, event in enumerate(events)]
 
 
-def _decoded(data: bytes, kind: type[_T], place: str) -> _T:
+def _decoded[T](data: bytes, kind: type[_T], place: str) -> _T:
     try:
         return msgspec.json.decode(json_in_utf8(data), type=kind)
     except RecursionError:
         raise too_deep(place) from None
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         raise invalid(place, "not a valid JSON event", "Send one object, or an array of them for a batch.") from None
 
 
@@ -157,7 +157,7 @@ def _names(data: bytes, place: str) -> list[str]:
     """Return the keys of a JSON object, including duplicates."""
     try:
         return [name for name, _ in json.loads(data, object_pairs_hook=list, parse_int=str, parse_float=str)]
-    except (ValueError, RecursionError):  # the data is nested too deeply for Python's parser
+    except ValueError, RecursionError:  # the data is nested too deeply for Python's parser
         raise invalid(place, "nested too deeply", "Send less nested data, or use binary mode.") from None
 
 

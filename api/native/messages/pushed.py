@@ -48,7 +48,7 @@ async def webhook_id_of(request: web.Request, queue: str, message_id: int) -> st
     try:
         ids = await request.config_dict[CONTEXT].message_ids()
         runs = (await submit(request, operation, is_counted=True)).outcome.runs
-    except (ClusterError, Problem):  # the message was read from this node alone, or its queue has just been deleted
+    except ClusterError, Problem:  # the message was read from this node alone, or its queue has just been deleted
         return ""
     origin = runs[0].origin if runs and runs[0].message_id == message_id else None
     return "" if origin is None else ids.of_origin(origin, 0)

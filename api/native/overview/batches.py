@@ -13,7 +13,7 @@ BATCH_ITEMS = 200
 _T = TypeVar("_T")
 
 
-async def in_batches(items: Iterable[_T]) -> AsyncIterator[list[_T]]:
+async def in_batches[T](items: Iterable[_T]) -> AsyncIterator[list[_T]]:
     """Yield the items in batches, and let the event loop run between them."""
     rest = iter(items)
     while batch := list(islice(rest, BATCH_ITEMS)):

@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property, partial
 from operator import attrgetter
-from typing import Final, Generic, TypeVar
+from typing import Final, TypeVar
 
 from aiohttp import web
 
@@ -124,7 +124,7 @@ class Queues:
         return [index for index, name in enumerate(self.lower_names) if part in name] if part else range(len(self.all))
 
 
-class Cached(Generic[_T]):
+class Cached[T]:
     """A value that is expensive to read. Concurrent callers share one read.
 
     The value is reused for `REUSE_FACTOR` times as long as reading it took, counting at most `read_s_max`.

@@ -70,7 +70,7 @@ class RefusedError(Exception):
         self.refusal = refusal
 
 
-async def all_of(awaitables: Iterable[Awaitable[_T]]) -> list[_T]:
+async def all_of[T](awaitables: Iterable[Awaitable[_T]]) -> list[_T]:
     """Like `asyncio.gather`, but cancel the others at the first error."""
     tasks = [asyncio.ensure_future(each) for each in awaitables]
     try:

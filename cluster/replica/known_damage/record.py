@@ -26,7 +26,7 @@ def read_known_damage(directory: Path) -> KnownDamageRecord:
     """Read the record. One that is missing or unreadable is empty, because no message depends on it."""
     try:
         return msgspec.json.decode((directory / FILE).read_bytes(), type=KnownDamageRecord)
-    except (FileNotFoundError, msgspec.MsgspecError):
+    except FileNotFoundError, msgspec.MsgspecError:
         return KnownDamageRecord()
 
 

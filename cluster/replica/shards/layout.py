@@ -90,7 +90,7 @@ def read_layout(data: Path) -> Layout:
     """
     try:
         return msgspec.json.decode((data / FILE).read_bytes(), type=Layout)
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return Layout()
 
 

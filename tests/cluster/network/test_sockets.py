@@ -102,7 +102,7 @@ async def visit(port: int, said: bytes, context: ssl.SSLContext | None = None) -
             reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
             writer.write(said)
             return await reader.read()
-    except (ConnectionError, ssl.SSLError):
+    except ConnectionError, ssl.SSLError:
         return b""
     finally:
         if writer is not None:

@@ -148,7 +148,7 @@ class MembershipChaos:
                 self.changes += 1
                 # The operator stops it at a random time. Until then it keeps requesting votes.
                 self.world.at(self.rng.uniform(0.0, 10.0), lambda: self._switch_off(remove))
-        except (ChangeRefusedError, NotLeaderError):
+        except ChangeRefusedError, NotLeaderError:
             pass
 
     def _switch_off(self, name: str) -> None:

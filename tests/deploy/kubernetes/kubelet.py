@@ -71,7 +71,7 @@ class ScheduledPod(Pod):
         try:
             async with aiohttp.ClientSession() as session, asyncio.timeout(10), session.get(url, ssl=False) as response:
                 return response.ok
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             return False
 
 

@@ -40,7 +40,7 @@ def execute(client: Client, plan: Plan, secrets: dict[str, str]) -> None:
     try:
         for _, changes in groupby(sorted(plan.changes, key=stage), stage):
             progress.run(partial(_make, client, plan, secrets), list(changes))
-    except (CommandError, KeyboardInterrupt):
+    except CommandError, KeyboardInterrupt:
         total = counted(len(plan.changes), "change")
         print_stderr(f"Stopped after {progress.done:,} of {total}. The next apply continues there.")
         raise

@@ -52,7 +52,7 @@ def choose_format(source: Source, options: LoadOptions) -> str:
 def _is_listing_array(line: str) -> bool:
     try:
         return any(map(is_listed, msgspec.json.decode(line, type=list[dict[str, msgspec.Raw]])[:1]))
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return False
 
 
@@ -64,7 +64,7 @@ def _is_indented_json(lines: list[str]) -> bool:
         return "\n" in text[: json.JSONDecoder().raw_decode(text)[1]]
     except json.JSONDecodeError as error:
         return error.pos >= len(text) - 1 and error.lineno > 1  # valid up to the end of the sample
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 
@@ -113,7 +113,7 @@ def _line_rows(source: Source, format_: str, options: LoadOptions, first_line: i
 def _members(line: str) -> Members | None:
     try:
         return _decode_object(line)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return None
 
 

@@ -82,7 +82,7 @@ class Journal:
             self.failure = str(error)
             self.is_busy = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_BUSY
             self._disconnect()
-        except (sqlite3.DatabaseError, msgspec.DecodeError):
+        except sqlite3.DatabaseError, msgspec.DecodeError:
             self._disconnect()
             remedy = "Delete it, and choose where to continue with --from-line"
             raise CommandError(f"the position of an earlier send is unreadable: {self._path}. {remedy}") from None

@@ -78,7 +78,7 @@ class KeyFile:
         """Whether a copy is missing, or its newest key is in this file. Otherwise it may be a key's last copy."""
         try:
             return not os.path.lexists(copy) or self._read_at(copy).keys[0] in self.keys
-        except (StorageKeyError, sealing.SealError):
+        except StorageKeyError, sealing.SealError:
             return False
 
 

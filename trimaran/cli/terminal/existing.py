@@ -14,7 +14,7 @@ from trimaran.cli.terminal.runner import Result, runner
 _R = TypeVar("_R")
 
 
-def find(client: Client, path: str, *, returns: type[_R]) -> _R | None:
+def find[R](client: Client, path: str, *, returns: type[_R]) -> _R | None:
     """Return the resource at `path`, or None if it does not exist. Raises `CommandError`."""
     try:
         return client.request("GET", path, returns=returns)

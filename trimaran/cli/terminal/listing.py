@@ -21,7 +21,7 @@ ROWS_MAX = 1000
 _T = TypeVar("_T")
 
 
-def up_to(items: Iterable[_T], count: int | None, advice: Callable[[_T], str]) -> Iterator[_T]:
+def up_to[T](items: Iterable[_T], count: int | None, advice: Callable[[_T], str]) -> Iterator[_T]:
     """Yield `count` items, or all. If more exist, say so on standard error, with the advice for the last item."""
     remaining = iter(items)
     last = None
@@ -31,7 +31,7 @@ def up_to(items: Iterable[_T], count: int | None, advice: Callable[[_T], str]) -
         print_stderr(f"There are more: {advice(last)}.")
 
 
-def print_tables(items: Iterable[_T], print_rows: Callable[[list[_T]], None]) -> int:
+def print_tables[T](items: Iterable[_T], print_rows: Callable[[list[_T]], None]) -> int:
     """Call `print_rows` for each `ROWS_MAX` items, and return the number of items."""
     remaining = iter(items)
     count = 0

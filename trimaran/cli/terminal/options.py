@@ -32,7 +32,7 @@ Duration = Annotated[int, Parameter(converter=_read_duration, metavar="DURATION"
 """An option that the user writes as 250ms, 30s, 1h30m, 7d or a number of seconds. The command gets milliseconds."""
 
 
-def one_value_each(pairs: Iterable[tuple[str, T]]) -> dict[str, T]:
+def one_value_each[T](pairs: Iterable[tuple[str, T]]) -> dict[str, T]:
     """Collect the NAME=VALUE pairs of a command line. Raises `UsageError` if a name has two different values."""
     values: dict[str, T] = {}
     for name, value in pairs:

@@ -66,7 +66,7 @@ def why_not_ready(url: str) -> str | None:
         if isinstance(error, ConnectionResetError) and url.startswith("http:"):
             return f"{reason}; if the node has HTTPS, use https://"
         return reason
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         return "the response is not that of a node"
     return "a definitions file was not applied; the node's log has the cause" if NOT_APPLIED in codes else None
 

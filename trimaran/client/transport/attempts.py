@@ -166,7 +166,7 @@ def _retry_after_s(retry_after: str) -> float:
         if retry_after.isdecimal():
             return float(retry_after)
         return max(0.1, (parsedate_to_datetime(retry_after) - datetime.now(UTC)).total_seconds())
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return 1.0
 
 

@@ -90,7 +90,7 @@ class DirectConnection:
                 for start in range(0, len(whole), PIECE_BYTES):
                     connection.sendall(whole[start : start + PIECE_BYTES])
                 is_sent = True
-            except (ConnectionError, ssl.SSLEOFError):  # A node rejects an oversized request before it has read it.
+            except ConnectionError, ssl.SSLEOFError:  # A node rejects an oversized request before it has read it.
                 is_sent = False
             status, fields, body = self._read(connection)
             is_reusable = is_sent and fields.get("connection", "").lower() != "close"
@@ -127,7 +127,7 @@ class DirectConnection:
         try:
             connection.settimeout(0)
             connection.recv(1)
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             return True
         except OSError:
             pass

@@ -9,14 +9,12 @@ spawns receives the keys through a pipe.
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
-Key: TypeAlias = tuple[float, str, str, int]
+type Key = tuple[float, str, str, int]
 """A temporary key, as (expiry time on the machine's monotonic clock, id, secret, lifetime in milliseconds).
 
 The expiry time is the first item, so that `max` picks the key that expires last.
 """
-Keys: TypeAlias = dict[tuple[str, str], Key]
+type Keys = dict[tuple[str, str], Key]
 """Maps (`TemporaryKey._sharing_id`, node URL) to a temporary key.
 
 The sharing id identifies the client's credentials, so a client never gets a key that was issued for other credentials.

@@ -287,7 +287,7 @@ def declared_type(hint: Any) -> types.Type:
     """Describe a type hint. One that msgspec does not support allows any type."""
     try:
         return types.type_info(hint)
-    except (TypeError, NameError):
+    except TypeError, NameError:
         return types.AnyType()
 
 

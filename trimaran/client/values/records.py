@@ -92,5 +92,5 @@ def _field_hints(kind: type) -> list[Any]:
         return []
     try:
         return list(get_type_hints(kind).values())
-    except (NameError, TypeError, AttributeError):
+    except NameError, TypeError, AttributeError:
         return []

@@ -155,7 +155,7 @@ def _create_engine(given: str | URL, *, read_only: bool) -> Engine:
     """Connect with a blocking driver, whichever one the application's URL names."""
     try:
         url = make_url(given.strip() if isinstance(given, str) else given)
-    except (ArgumentError, ValueError):
+    except ArgumentError, ValueError:
         # The original error is hidden, because it could quote the password.
         raise ValueError("the database URL is not valid: write postgresql://USER@HOST/NAME or sqlite:///FILE") from None
     backend = url.get_backend_name()
