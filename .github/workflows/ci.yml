@@ -23,7 +23,7 @@ jobs:
   dist:
     if: github.ref_type == 'tag'
     needs: test
-    runs-on: ubuntu-24.04 # This image has Node.js and Helm.
+    runs-on: ubuntu-24.04 # This image has Helm.
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v7
@@ -32,6 +32,9 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: make dist TAG="$GITHUB_REF_NAME" FILES_URL="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v7
         with:
