@@ -121,8 +121,6 @@ def build_python_packages(root: Path, scratch: Path, files_url: str = "") -> tup
     readme.write_text(package_description(readme.read_text(encoding="utf-8"), files_url), encoding="utf-8")
     source_package = build_file("source package", sources, *setuptools("build_sdist"))
     with tarfile.open(source_package) as archive:
-        if hasattr(tarfile, "data_filter"):  # Python 3.11 has filters from 3.11.4 on.
-            archive.extraction_filter = tarfile.data_filter
         archive.extractall(scratch)
     unpacked = scratch / source_package.name.removesuffix(".tar.gz")
     return source_package, build_file("wheel", unpacked, *setuptools("build_wheel"))

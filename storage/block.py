@@ -83,7 +83,7 @@ def lengths(block: bytes | memoryview, count: int) -> tuple[tuple[int, ...], lis
         return None
     rows = table(block, count)
     bodies = rows[0::3]
-    sizes = list(map(add, bodies, rows[1::3]))
+    sizes = list(map(add, bodies, rows[1::3], strict=False))
     return (bodies, sizes) if len(block) == ROW_BYTES * count + sum(sizes) else None
 
 

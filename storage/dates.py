@@ -13,7 +13,7 @@ from bisect import bisect_right
 from collections.abc import Callable
 from functools import cache
 from operator import itemgetter
-from typing import Any, TypeVar, get_args, get_type_hints
+from typing import Any, get_args, get_type_hints
 
 import msgspec
 
@@ -22,7 +22,6 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.instants import Instant, Since
 from trimaran.storage.limits import CALENDAR_STEPS_MAX
 
-_T = TypeVar("_T")
 _START = itemgetter(0)
 
 
@@ -69,7 +68,7 @@ class Calendar(msgspec.Struct, array_like=True, frozen=True):
         """Return the cluster time at which the calendar, as it runs now, shows `date_ms`."""
         return date_ms - self.offset_ms
 
-    def convert(self, value: _T) -> _T:
+    def convert[T](self, value: T) -> T:
         """Return an outcome, or a part of one, with the date of every `Instant`. The original is not changed."""
         found: Any = value
         if isinstance(found, msgspec.Struct):
@@ -83,7 +82,7 @@ class Calendar(msgspec.Struct, array_like=True, frozen=True):
             found = type(found)(map(self.convert, found))
         elif isinstance(found, dict):
             found = {key: self.convert(part) for key, part in found.items()}
-        converted: _T = found
+        converted: T = found
         return converted
 
 

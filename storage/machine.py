@@ -28,7 +28,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -129,7 +129,6 @@ from trimaran.storage.work.unit_of_work import SubscriptionChange, UnitOfWork
 
 SCHEDULE_SENDER = "(schedule)"
 """The recorded sender of a schedule's messages. No access key has this id."""
-_Combined = TypeVar("_Combined", Send, Publish)
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -354,8 +353,8 @@ def _apply_keyed(work: UnitOfWork, operation: Keyed, bodies: EntryBlock) -> Outc
 
 def _with_keys[Combined: (Send, Publish)](
     work: UnitOfWork,
-    rule: Callable[[UnitOfWork, _Combined, EntryBlock], Sent | Published | Refused],
-    operation: _Combined,
+    rule: Callable[[UnitOfWork, Combined, EntryBlock], Sent | Published | Refused],
+    operation: Combined,
     bodies: EntryBlock,
 ) -> Outcome:
     outcome = idempotency.check_unused(work, operation.keys) or rule(work, operation, bodies)

@@ -8,7 +8,7 @@ and the clients' types are all derived from the field. Its name gives the unit: 
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Annotated, Any, Literal, NamedTuple, TypeVar, get_args, get_origin
+from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 
 import msgspec
 
@@ -60,9 +60,6 @@ class Part(NamedTuple):
     hint: str = ""
 
 
-_D = TypeVar("_D", Setting, Part)
-
-
 class Field[D: (Setting, Part)](NamedTuple):
     """A field with its declaration."""
 
@@ -71,7 +68,7 @@ class Field[D: (Setting, Part)](NamedTuple):
     default: Any
     """`msgspec.NODEFAULT` if the field is required."""
     description: str
-    declared: _D
+    declared: D
 
     @property
     def compound(self) -> Any:
@@ -112,7 +109,7 @@ def _is_always_omitted(field: Field[Setting]) -> bool:
     return not field.default or field.default in range(257)
 
 
-def _read[D: (Setting, Part)](field: msgspec.structs.FieldInfo, expected: type[_D]) -> Field[_D]:
+def _read[D: (Setting, Part)](field: msgspec.structs.FieldInfo, expected: type[D]) -> Field[D]:
     kind, *notes = get_args(field.type) if get_origin(field.type) is Annotated else (field.type,)
     declared = next((each for each in notes if isinstance(each, expected)), None)
     if declared is None or not declared.label:

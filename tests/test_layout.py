@@ -274,19 +274,6 @@ def test_each_line_has_one_assignment() -> None:
     assert not crowded, "write one assignment on each line"
 
 
-def test_nothing_is_raised_in_a_handler_of_an_exception_group() -> None:
-    """Python 3.11.2, which Debian 12 has, wraps such an error in another group, so its own handlers miss it."""
-    sources = [path for path in {*SOURCES, *(ROOT / "trimaran").rglob("*.py")} if "except*" in path.read_text()]
-    statements = [(path, node) for path in sources for node in ast.walk(tree_of(path)) if isinstance(node, ast.TryStar)]
-    assert not [
-        f"{name_of(path)}:{node.lineno}"
-        for path, statement in statements
-        for handler in statement.handlers
-        for node in ast.walk(handler)
-        if isinstance(node, ast.Raise)
-    ]
-
-
 def test_nothing_is_unpickled() -> None:
     assert not [path for path in SOURCES if {"pickle", "marshal", "shelve"} & tops(path)]
 
@@ -360,7 +347,7 @@ def test_docs_and_comments_refer_to_modules_that_exist() -> None:
 
 
 def test_public_methods_have_a_docstring_or_override_a_method() -> None:
-    """This replaces ruff's D102, which needs `typing.override` of Python 3.12 to recognize an override."""
+    """This replaces ruff's D102, which recognizes an override only by the decorator `typing.override`."""
     classes = [(path, node) for path in PRODUCT for node in tree_of(path).body if isinstance(node, ast.ClassDef)]
     by_name = defaultdict(list)
     for _, kind in classes:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import Any, TypeVar
+from typing import Any
 
 import django
 from django.apps import apps
@@ -27,11 +27,10 @@ from trimaran.outbox.django import Outbox
 from trimaran.tasks.app import App
 from trimaran.tasks.retries import Backoff, RetryOn
 
-F = TypeVar("F", bound=Callable[..., Any])
 RESULT_ID_CHARACTERS_MAX = 63
 
 
-def task_options(
+def task_options[F: Callable[..., Any]](
     *,
     attempts: int = 1,
     backoff: Backoff | None = None,

@@ -18,7 +18,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, NamedTuple, TypeVar, get_args
+from typing import Any, NamedTuple, get_args
 
 import msgspec
 from aiohttp import web
@@ -45,7 +45,6 @@ NAME_CHARACTERS_MAX = 256
 """Longest name that is recorded. No valid resource name is longer."""
 PARTS_MAX = 100
 """Most message ids or other parts that a merged record lists."""
-_Reply = TypeVar("_Reply", bound=Reply[Any])
 _CHANGES = frozenset(get_args(Management))
 
 
@@ -106,9 +105,7 @@ def note_no_change(request: web.Request) -> None:
         request[CHANGE] = change._replace(needs_record=False)
 
 
-async def track[_Reply: Reply[Any]](
-    request: web.Request, operation: Operation, execute: Callable[[], Awaitable[_Reply]]
-) -> _Reply:
+async def track[R: Reply[Any]](request: web.Request, operation: Operation, execute: Callable[[], Awaitable[R]]) -> R:
     """Run a command, and note for the audit log whether the command changed anything.
 
     `operation` is the command, and `execute` is the function that submits it.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from functools import lru_cache
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -50,8 +50,6 @@ NAMED_RESOURCES = ("queue", "topic", "schedule", "producer", "consumer")
 
 _NO_NAME = ""
 """A pattern that matches no name. In an operation, an empty list of patterns would match all."""
-
-_O = TypeVar("_O", bound=Operation)
 
 
 @lru_cache(maxsize=256)
@@ -238,7 +236,7 @@ class Grant(NamedTuple):
                 return True
         return False
 
-    def bound(self, operation: _O) -> _O:
+    def bound[O: Operation](self, operation: O) -> O:
         """Return the operation restricted to this key.
 
         The field `patterns` of listings, searches and redrives gets the patterns on which the key has the operation's

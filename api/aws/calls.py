@@ -21,7 +21,7 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import Operation, OutcomeT
+from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.rights import Need
 
@@ -69,7 +69,7 @@ class Invocation(msgspec.Struct, frozen=True):
 class Submit(Protocol):
     """A function that submits an operation to the cluster. Raises `ClusterError`."""
 
-    def __call__(
+    def __call__[OutcomeT: Outcome](
         self, operation: Returns[OutcomeT], block: bytes = b"", idempotency_key: IdempotencyKey | None = None
     ) -> Awaitable[Reply[OutcomeT | Refused]]:
         """Submit the operation."""
@@ -110,7 +110,7 @@ class Call(msgspec.Struct, frozen=True):
         submit = self.unrestricted_submit()
         return replace(self, submit=submit, submit_unmetered=submit)
 
-    async def do(
+    async def do[OutcomeT: Outcome](
         self, operation: Returns[OutcomeT], block: bytes = b"", idempotency_key: IdempotencyKey | None = None
     ) -> Reply[OutcomeT]:
         """Submit an operation. Raises `AwsError` if it is refused, and `ClusterError`."""

@@ -16,7 +16,7 @@ import re
 from collections.abc import Callable, Iterator
 from functools import cache
 from types import NoneType, UnionType
-from typing import Any, TypeVar, get_args, get_origin
+from typing import Any, get_args, get_origin
 from xml.sax.saxutils import escape
 
 import msgspec
@@ -35,7 +35,6 @@ large forms in a helper process.
 _DEPTH_MAX = 8
 """Maximum number of dots at which a parameter name is split. No shape is nested more deeply."""
 
-_S = TypeVar("_S", bound=Shape)
 _Tree = dict[Any, Any]
 _Read = Callable[[_Tree], Any]
 _Write = Callable[[str, Any], Iterator[str]]
@@ -67,7 +66,7 @@ def parameters(*encoded: bytes) -> dict[str, str]:
 # --- reading ----------------------------------------------------------------------------------------------------------
 
 
-def parse[S: Shape](given: dict[str, str], kind: type[_S]) -> _S:
+def parse[S: Shape](given: dict[str, str], kind: type[S]) -> S:
     """Build a request of type `kind` from parameters. Raises `AwsError` and `msgspec.ValidationError`."""
     return msgspec.convert(_reader(kind)(_tree(given)) or {}, kind)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.input.grants import read_grant
@@ -13,7 +12,6 @@ from trimaran.api.input.key_descriptions import describe_key, trust_warnings
 from trimaran.api.responses import GrantOut, KeyOut
 
 _PATTERN_PATH = re.compile(r"\$\.grants\[(\d+)\]\.queues(?:\[(\d+)\])?")
-_T = TypeVar("_T")
 
 
 def description_of(key: KeyOut) -> dict[str, list[str]]:
@@ -51,7 +49,7 @@ def rewording_pattern_errors(grants: list[GrantOut], first_field: str) -> Iterat
         raise invalid("grants" if position else first_field, detail, problem.document["remedy"]) from None
 
 
-def read_lines[T](form: dict[str, str], field: str, read: Callable[[str], _T]) -> list[_T]:
+def read_lines[T](form: dict[str, str], field: str, read: Callable[[str], T]) -> list[T]:
     """Parse each non-blank line of a field with `read`. Raises `Problem`."""
     try:
         return [read(line.strip()) for line in form.get(field, "").splitlines() if line.strip()]

@@ -12,7 +12,6 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
 
 import msgspec
 import structlog
@@ -75,9 +74,6 @@ class _StaleStepError(IdentityError):
 
     For example, the user may since have begun or completed a sign-in in another tab.
     """
-
-
-_S = TypeVar("_S", bound=_Step)
 
 
 async def start(visit: Visit, issuer: Issuer) -> web.Response:
@@ -201,7 +197,7 @@ def _seal(request: web.Request, issuer: Issuer, step: _Step) -> str:
     return base64.urlsafe_b64encode(sealed).decode().rstrip("=")
 
 
-def _open[S: _Step](request: web.Request, issuer: Issuer, text: str, kind: type[_S]) -> _S:
+def _open[S: _Step](request: web.Request, issuer: Issuer, text: str, kind: type[S]) -> S:
     """Raises `IdentityError`, and `SealError` if the node has no seal key."""
     seal_file = request.app[KEYS].seal_file
     sealer = seal_file.sealer()

@@ -7,7 +7,7 @@ import re
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple, TypeVar, overload
+from typing import Any, NamedTuple, overload
 from urllib.parse import urlencode
 
 from aiohttp import web
@@ -46,7 +46,6 @@ OUTAGE_CODES = ("no-majority", "no-leader", "release-too-old")
 _CLUSTER_RIGHTS = (Right.OBSERVE, Right.INSPECT, Right.ADMINISTER)
 _LINK = re.compile(r'((?:href|src|action)=")(?=/)')
 """The start of a link to a path of this node. It cannot match users' text, in which quotes are escaped."""
-_R = TypeVar("_R")
 
 
 class Page(NamedTuple):
@@ -110,7 +109,7 @@ class Visit:
         """List a queue's messages."""
         return await self.get(path_of(queue, "browse"), returns=BrowseOut, **params)
 
-    async def get(self, path: str, *, returns: type[_R], **params: object) -> _R:
+    async def get[R](self, path: str, *, returns: type[R], **params: object) -> R:
         """Read from the API, and fall back to this node's own replica if no leader responds."""
         found = await self.get_from_leader(path, returns=returns, **params)
         if found is None:
@@ -129,26 +128,26 @@ class Visit:
             return ""
         return urlencode({**self.request.rel_url.without_query_params("done").query, "after": items[-1][field]})
 
-    async def get_from_leader(self, path: str, *, returns: type[_R], **params: object) -> _R | None:
+    async def get_from_leader[R](self, path: str, *, returns: type[R], **params: object) -> R | None:
         """Read from the API through the leader. Return None if no leader responds."""
         client = self.request.app[CLIENT]
         if not self.is_stale and client.status().shards[0].leader is not None and self.request[GRANT].error is None:
             with suppress(ClusterError, TimeoutError):
                 async with asyncio.timeout(LEADER_TIMEOUT_S):
-                    response: _R = await call_api(self.request, "GET", path, params)
+                    response: R = await call_api(self.request, "GET", path, params)
                     return response
         self.is_stale = True
         return None
 
-    async def read_local(self, path: str, *, returns: type[_R], **params: object) -> _R:
+    async def read_local[R](self, path: str, *, returns: type[R], **params: object) -> R:
         """Read from the API using this node's own replica."""
-        response: _R = await call_api(self.request, "GET", path, {**params, "consistency": "local"})
+        response: R = await call_api(self.request, "GET", path, {**params, "consistency": "local"})
         return response
 
     @overload
-    async def call(
-        self, method: str, path: str, document: object = None, *, returns: type[_R], part: str = ""
-    ) -> _R: ...
+    async def call[R](
+        self, method: str, path: str, document: object = None, *, returns: type[R], part: str = ""
+    ) -> R: ...
 
     @overload
     async def call(

@@ -14,7 +14,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from itertools import accumulate, repeat
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 
 import msgspec
 from aiohttp import web
@@ -35,8 +35,6 @@ from trimaran.storage.operations.publish import Publish, Published, combine
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack
 from trimaran.storage.options import Run, append_runs
-
-_T = TypeVar("_T")
 
 
 class SendPart(msgspec.Struct, gc=False):
@@ -133,7 +131,7 @@ class Batcher:
         if batch is not None and batch.task is not None and not self._is_awaited(batch):
             batch.task.cancel()
 
-    def traced(self, first: Any, work: Awaitable[_T]) -> Awaitable[_T]:
+    def traced[T](self, first: Any, work: Awaitable[T]) -> Awaitable[T]:
         """Wrap the work of the batch that begins with this member."""
         return work
 

@@ -1,12 +1,12 @@
 """Converts messages between their HTTP form and their stored form: a body and `storage.properties`."""
 
-# No `from __future__ import annotations` here: from Python 3.14 on, a TypedDict that inherits postponed annotations
-# would resolve their names in its own module.
+# No `from __future__ import annotations` here: a TypedDict that inherits postponed annotations would resolve their
+# names in its own module.
 import base64
 from collections.abc import Mapping
 from contextlib import suppress
 from math import isfinite
-from typing import Annotated, Any, Literal, NotRequired, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -63,8 +63,7 @@ Arguments = Annotated[str, describe("The task's arguments as shortened text, for
 Retrying = Annotated[bool, describe("Present and true if the message is delayed because it waits for a retry.")]
 
 _BINARY_ONLY = encode_properties(Properties(binary=True))
-_M = TypeVar("_M")
-Batch = Annotated[list[_M], msgspec.Meta(min_length=1, max_length=BATCH_MESSAGES_MAX)]
+type Batch[M] = Annotated[list[M], msgspec.Meta(min_length=1, max_length=BATCH_MESSAGES_MAX)]
 
 
 class MessageIn(OptionsIn):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 from aiohttp import web
@@ -23,18 +23,17 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.wire import LocalReadResponse
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import Operation, OutcomeT, is_query
+from trimaran.storage.operations.entry import Operation, Outcome, is_query
 from trimaran.storage.operations.refusals import Refused
 
 ENVELOPE_BYTES = 1024
 """Bytes reserved for the parts of an operation other than its block: names, digests and headers."""
-_O = TypeVar("_O", bound=Operation)
 
 
 class Submit(Protocol):
     """`submit`, bound to one request."""
 
-    def __call__(
+    def __call__[OutcomeT: Outcome](
         self,
         operation: Returns[OutcomeT],
         block: bytes = b"",
@@ -51,7 +50,7 @@ def submitter_of(request: web.Request) -> Submitter:
     return Submitter(request.app, request[GRANT], ACCESS_PROBLEMS, process_of(request, request[GRANT]))
 
 
-def submit_with(
+def submit_with[OutcomeT: Outcome](
     submitter: Submitter,
     reservation: Reservation,
     key: RequestKey | None,
@@ -71,7 +70,7 @@ def submit_with(
     return submitter.submit(reservation, operation, block, key, as_problem, audited)  # type: ignore[return-value]
 
 
-async def submit(
+async def submit[OutcomeT: Outcome](
     request: web.Request,
     operation: Returns[OutcomeT],
     block: bytes = b"",
@@ -105,7 +104,7 @@ async def submit(
     )
 
 
-async def query(
+async def query[OutcomeT: Outcome](
     request: web.Request, operation: Returns[OutcomeT], *, as_problem: Callable[[Refused], Problem] = refused
 ) -> tuple[Reply[OutcomeT], dict[str, str]]:
     """Run a query, and return the reply and the response headers, which report staleness for ?consistency=local.
@@ -121,7 +120,7 @@ async def query(
         problem = as_problem(response.outcome)
         problem.headers = headers
         raise problem
-    reply = Reply(response.outcome, memoryview(response.block))
+    reply: Reply[OutcomeT] = Reply(response.outcome, memoryview(response.block))
     reserve_for_reply(reservation_of(request), reply)
     return reply, headers
 
@@ -131,19 +130,19 @@ def router_of(request: web.Request) -> ShardRouter:
     return request.config_dict[CLIENT]
 
 
-def authorize_local_read[O: Operation](request: web.Request, operation: _O) -> _O:
+def authorize_local_read[O: Operation](request: web.Request, operation: O) -> O:
     """Authorize a query that this node's replica will answer, and return it restricted. Raises `Problem`."""
     return submitter_of(request).authorize(operation, local=True)
 
 
-async def read_local(
+async def read_local[OutcomeT: Outcome](
     request: web.Request, operation: Returns[OutcomeT], timeout_ms: int | None = None
 ) -> LocalReadResponse[OutcomeT | Refused]:
     """Run a query on this node's replica, which may be stale. Raises `Problem` and `ClusterError`."""
     return await continue_local_read(request, authorize_local_read(request, operation), timeout_ms)
 
 
-async def continue_local_read(
+async def continue_local_read[OutcomeT: Outcome](
     request: web.Request, operation: Returns[OutcomeT], timeout_ms: int | None = None
 ) -> LocalReadResponse[OutcomeT | Refused]:
     """Run a further local query for a request that is already authorised and counted. Raises `ClusterError`.

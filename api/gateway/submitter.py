@@ -12,7 +12,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Protocol, TypeVar, get_args
+from typing import Any, Protocol, get_args
 
 import msgspec
 from aiohttp import web
@@ -36,7 +36,7 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.authorities import Adopt
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import ClientOperation, Keyed, Operation, OutcomeT
+from trimaran.storage.operations.entry import ClientOperation, Keyed, Operation, Outcome
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
@@ -52,8 +52,6 @@ from trimaran.storage.rights import Need, Right
 
 _KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
 _WITH_ACTOR = frozenset(each for each in get_args(ClientOperation) if "actor" in each.__struct_fields__)
-_O = TypeVar("_O", bound=Operation)
-_C = TypeVar("_C", bound=Send | Publish)
 
 
 class IdempotencyKey(Protocol):
@@ -100,7 +98,7 @@ class Submitter:
         if not self._grant.allows(need):
             raise self._errors.forbidden(self._grant, need)
 
-    def authorize(self, operation: _O, *, local: bool = False) -> _O:
+    def authorize[O: Operation](self, operation: O, *, local: bool = False) -> O:
         """Check the client's rights and rate quotas, and return the operation restricted to the client's queues.
 
         `local` means that this node's own replica will respond. Raises the protocol's errors, and `ClusterError` if the
@@ -115,7 +113,7 @@ class Submitter:
             raise self._errors.too_many(excess)
         return grant.bound(self._with_actor(operation) if type(operation) in _WITH_ACTOR else operation)
 
-    def _with_actor(self, operation: _O) -> _O:
+    def _with_actor[O: Operation](self, operation: O) -> O:
         """Name the key on whose rights the operation's resource will run, if the resource's shard can record it."""
         client = self.client
         key = self._grant.key
@@ -139,7 +137,9 @@ class Submitter:
         if adopt.actor is not None and all(map(self._grant.allows, needs)):
             await self._execute(reservation, adopt, b"", None, None)
 
-    def with_keys(self, send: _C, places: list[tuple[int, int]], keys: list[IdempotencyKey]) -> _C | None:
+    def with_keys[C: Send | Publish](
+        self, send: C, places: list[tuple[int, int]], keys: list[IdempotencyKey]
+    ) -> C | None:
         """Add the idempotency keys of a send's or publish's requests, given the position and count of their messages.
 
         Returns None while records of store format 2 may exist. Only a request that runs alone looks those up.
@@ -151,7 +151,7 @@ class Submitter:
         stored = [SendKey(*at, *key.digests(send, principal), owner) for at, key in zip(places, keys, strict=True)]
         return msgspec.structs.replace(send, keys=stored)
 
-    def submit(
+    def submit[OutcomeT: Outcome](
         self,
         reservation: Reservation,
         operation: Returns[OutcomeT],
@@ -287,7 +287,7 @@ class Submitter:
         return reply
 
 
-def _ending_by[O: Operation](operation: _O, expires_s: int) -> _O:
+def _ending_by[O: Operation](operation: O, expires_s: int) -> O:
     """Shorten a long poll, so that it ends when its temporary key expires."""
     wait_ms = wait_ms_of(operation)
     left_ms = max(0, math.ceil((expires_s - time.time()) * 1000))

@@ -123,7 +123,7 @@ def _layout_of(template: HeaderTemplate) -> Layout:
     """
     first, *others = ["(" + r"\r".join([r"[^\r]*+"] * (fixed.count("\r") + 1)) + ")" for fixed in template[::2]]
     lines = [r"([^\r]*=)([0-9a-f]{64})" if prefix[-1] == "=" else f"([^ ]*+ ){_VALUE}" for prefix in template[1:-1:2]]
-    return re.compile(first + "".join(map(r"\r\n{}{}".format, lines, others))).fullmatch
+    return re.compile(first + "".join(map(r"\r\n{}{}".format, lines, others, strict=False))).fullmatch
 
 
 def is_exactly(data: bytes, size: int, request: web.BaseRequest) -> bool:

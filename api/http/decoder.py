@@ -16,7 +16,7 @@ import os
 import pkgutil
 import struct
 from collections.abc import Callable
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -43,7 +43,6 @@ _STRINGS = frozenset(b"\xc4\xc5\xc6\xd9\xda\xdb")
 """The first bytes of msgpack's bin and str types, except fixstr."""
 
 LENGTHS = struct.Struct(">QQ")
-_T = TypeVar("_T")
 
 
 class Refusal(Exception):
@@ -94,18 +93,18 @@ class DecoderProcess:
         self._lock = asyncio.Lock()
         self._account_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    async def read(
-        self, request: web.Request, kind: type[_T], function: Callable[..., Any], data: bytes, *extra: str
-    ) -> _T:
+    async def read[T](
+        self, request: web.Request, kind: type[T], function: Callable[..., Any], data: bytes, *extra: str
+    ) -> T:
         """Call the module-level `function` on `data` in the decoder process, and return its result as a `kind`.
 
         Raises the function's `Problem`, `Refusal` or msgspec error, and `ClusterError` if the process exits.
         """
         return await self.read_for(reservation_of(request).account, kind, function, data, *extra)
 
-    async def read_for(
-        self, account: str, kind: type[_T], function: Callable[..., Any], data: bytes, *extra: str
-    ) -> _T:
+    async def read_for[T](
+        self, account: str, kind: type[T], function: Callable[..., Any], data: bytes, *extra: str
+    ) -> T:
         """Like `read`, for the caller with this account in the memory budget."""
         call = msgspec.msgpack.encode([f"{function.__module__}:{function.__qualname__}", *extra])
         account_lock = self._account_locks.setdefault(account, asyncio.Lock())

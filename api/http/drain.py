@@ -11,16 +11,14 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from aiohttp import web
 
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
-from trimaran.storage.operations.entry import Operation, OutcomeT
+from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.waiting import wait_ms_of, with_wait
-
-_W = TypeVar("_W", bound=Operation)
 
 LINGER_S = 0.25
 """How long an idle connection stays open at shutdown, so that a request already on its way is not cut off."""
@@ -51,7 +49,9 @@ class Drain:
             self._interrupted.add(task)
             task.cancel()
 
-    async def poll(self, operation: _W, submit: Callable[[_W], Awaitable[Reply[OutcomeT]]]) -> Reply[OutcomeT]:
+    async def poll[W: Operation, OutcomeT: Outcome](
+        self, operation: W, submit: Callable[[W], Awaitable[Reply[OutcomeT]]]
+    ) -> Reply[OutcomeT]:
         """Submit an operation that may wait. If it is interrupted, submit it again without waiting.
 
         The first attempt of a receive may already have leased messages. With an idempotency key, the second attempt

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import TypeVar
 
 import msgspec
 
@@ -18,12 +17,10 @@ _IN_MSGPACK = re.compile(rb"\xed[\xa0-\xbf][\x80-\xbf]")
 REPAIR_BYTES_MAX = 128 * 1024
 """The largest request that is repaired. That may happen on the event loop, where it takes up to 30 ms."""
 
-_T = TypeVar("_T")
-
 
 def decode_repaired[T](
-    data: bytes, decode: Callable[[bytes], _T], exact_parts: Callable[[_T], object], *, in_json: bool
-) -> _T | None:
+    data: bytes, decode: Callable[[bytes], T], exact_parts: Callable[[T], object], *, in_json: bool
+) -> T | None:
     """Decode `data` after replacing each lone surrogate with U+FFFD.
 
     `exact_parts` takes the decoded value, and returns the parts of the value in which no character may be replaced.

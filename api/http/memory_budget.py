@@ -18,7 +18,7 @@ from aiohttp import web
 from trimaran.api.http.problem import Problem
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.storage.operations.entry import Operation
+from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.receive import Receive
 
 UNCOUNTED_BYTES = 8 * 1024
@@ -197,8 +197,11 @@ def check_capacity(reservation: Reservation) -> None:
         raise reservation.refusal()
 
 
-def reserve_for_reply(
-    reservation: Reservation, reply: Reply, client: ShardRouter | None = None, operation: Operation | None = None
+def reserve_for_reply[OutcomeT: Outcome](
+    reservation: Reservation,
+    reply: Reply[OutcomeT],
+    client: ShardRouter | None = None,
+    operation: Operation | None = None,
 ) -> None:
     """Reserve memory for the messages in a reply. Raises `Problem` if there is no capacity.
 

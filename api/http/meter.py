@@ -6,7 +6,6 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from aiohttp import web
 
@@ -66,12 +65,11 @@ class Meter:
 
 
 METER = web.AppKey("meter", Meter)
-_R = TypeVar("_R", bound=web.StreamResponse)
 
 
 async def measure[R: web.StreamResponse](
-    request: web.Request, handler: Callable[[web.Request], Awaitable[_R]], name: Callable[[web.Request], str]
-) -> _R:
+    request: web.Request, handler: Callable[[web.Request], Awaitable[R]], name: Callable[[web.Request], str]
+) -> R:
     """Run the handler, and count the request whatever its outcome. `name` returns its low-cardinality route label."""
     meter = request.app[METER]
     started_s = time.monotonic()

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Mapping
 from functools import cache
 from types import ModuleType
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import msgspec
 from aiohttp import web
@@ -68,10 +68,6 @@ class RequestBody(msgspec.Struct, forbid_unknown_fields=True):
     def without_free_text(self) -> RequestBody:
         """Return the request without its informative texts, in which lone surrogates are replaced and not refused."""
         return self
-
-
-_W = TypeVar("_W", bound=msgspec.Struct)
-_P = TypeVar("_P", bound=msgspec.Struct)
 
 
 MESSAGE_ID_MAX = 2**53 - 1
@@ -193,14 +189,14 @@ def too_large(limit: int) -> Problem:
     return invalid("$", f"a request may have at most {limit} bytes", remedy, limit, 413)
 
 
-async def read[W: msgspec.Struct](request: web.Request, kind: type[_W]) -> _W:
+async def read[W: msgspec.Struct](request: web.Request, kind: type[W]) -> W:
     """Decode the request body as a `kind`. An empty body counts as {}. Raises `Problem`."""
     return await read_either(request, kind, kind)
 
 
 async def read_either[W: msgspec.Struct, P: msgspec.Struct](
-    request: web.Request, kind: type[_W], packed: type[_P]
-) -> _W | _P:
+    request: web.Request, kind: type[W], packed: type[P]
+) -> W | P:
     """Decode the request body as a `kind` if JSON, or a `packed` if msgpack. Empty counts as {}. Raises `Problem`."""
     data = await read_bytes(request, getattr(kind, "encoded_bytes_max", REQUEST_BODY_BYTES_MAX))
     form = media_type(request)
@@ -218,8 +214,8 @@ async def read_either[W: msgspec.Struct, P: msgspec.Struct](
 
 
 async def parse_large[W: msgspec.Struct](
-    app: web.Application, account: str, data: bytes, kind: type[_W], form: str
-) -> _W:
+    app: web.Application, account: str, data: bytes, kind: type[W], form: str
+) -> W:
     """Like `parse`, for more than `INLINE_BYTES`. `account` is the caller's account in the memory budget."""
     if is_slow_to_decode(data, in_json=form == JSON):
         name = f"{kind.__module__}:{kind.__qualname__}"
@@ -237,7 +233,7 @@ def parse_as(data: bytes, name: str, form: str) -> msgspec.Struct:
     return found
 
 
-def parse[W: msgspec.Struct](data: bytes, kind: type[_W], form: str = JSON) -> _W:
+def parse[W: msgspec.Struct](data: bytes, kind: type[W], form: str = JSON) -> W:
     """Decode `data` as a `kind`. Empty data counts as {}. Raises `Problem`.
 
     Duplicate JSON members are rejected, except inside a message's body.
@@ -281,9 +277,9 @@ def _decoder(kind: type[msgspec.Struct], form: Any) -> Callable[[bytes], Any]:
     return decode
 
 
-def _decoded[W: msgspec.Struct](data: bytes, kind: type[_W], form: ModuleType) -> _W:
+def _decoded[W: msgspec.Struct](data: bytes, kind: type[W], form: ModuleType) -> W:
     try:
-        decoded: _W = _decoder(kind, form)(data)
+        decoded: W = _decoder(kind, form)(data)
     except msgspec.ValidationError as error:
         raise _malformed(error, kind) from None
     except RecursionError:
@@ -291,7 +287,7 @@ def _decoded[W: msgspec.Struct](data: bytes, kind: type[_W], form: ModuleType) -
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         exact_parts = getattr(kind, "without_free_text", RequestBody.without_free_text)
         if exact_parts is not RequestBody.without_free_text:
-            repaired: _W | None = decode_repaired(data, _decoder(kind, form), exact_parts, in_json=form is msgspec.json)
+            repaired: W | None = decode_repaired(data, _decoder(kind, form), exact_parts, in_json=form is msgspec.json)
             if repaired is not None:
                 return repaired
         if form is msgspec.msgpack:

@@ -42,7 +42,7 @@ from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.runtime.process import RateLimitedWarning
 from trimaran.storage.block import StoredMessage, messages_in
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.receive import Delivery, Received
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.properties import decode_properties
@@ -65,7 +65,7 @@ class _LastOperation:
     """The destination and reply of a request's last operation."""
 
     destination: str = ""
-    reply: Reply | None = None
+    reply: Reply[Any] | None = None
 
 
 _last_operation: ContextVar[_LastOperation] = ContextVar("last_operation")
@@ -74,7 +74,7 @@ _last_operation: ContextVar[_LastOperation] = ContextVar("last_operation")
 class TracingClient(ShardRouter):
     """A router that records each request's operation for its spans, whichever API it came through."""
 
-    async def submit(
+    async def submit[OutcomeT: Outcome](
         self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
     ) -> Reply[OutcomeT | Refused]:
         inner = operation.inner
@@ -183,7 +183,7 @@ class Spans:
                 continue
             if not self._take_token():
                 return
-            attributes = _messaging_attributes(queue) | {
+            attributes: dict[str, str | int] = _messaging_attributes(queue) | {
                 "messaging.message.id": str(delivery.message_id),
                 "messaging.batch.message_count": delivery.count,
                 "messaging.trimaran.attempt": delivery.attempt,

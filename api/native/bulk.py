@@ -23,7 +23,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.levels import BULK_CHANGES_LEVEL
 from trimaran.storage.operations.bulk import Boundary, BulkStep, ChangedInBulk, ChangeInBulk, GetBoundary
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.retries import RetryNow
 from trimaran.storage.rules.bulk import count_outcomes
 
@@ -79,7 +79,7 @@ class BulkChange:
         self.changed = Counter[str]()
         self.refused = Counter[str]()
 
-    async def scan(self, query: Returns[OutcomeT]) -> OutcomeT | None:
+    async def scan[OutcomeT: Outcome](self, query: Returns[OutcomeT]) -> OutcomeT | None:
         """Run a query for the next part, or return None if the queue is gone.
 
         The caller then applies an empty part. That gives a retry its stored outcome, and any other request an error.

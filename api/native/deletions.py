@@ -22,7 +22,7 @@ from trimaran.api.native.losses import look_up
 from trimaran.api.push.endpoints import open_endpoint
 from trimaran.storage.base.wording import counted
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.owners import ListOwners
 from trimaran.storage.operations.push.queries import GetPushTarget
 from trimaran.storage.operations.queues import GetQueue, ListQueues
@@ -202,7 +202,7 @@ async def _files(request: web.Request, topic: str, prefix: str) -> dict[str, lis
     return scopes
 
 
-async def _read_shard(request: web.Request, name: str, query: Returns[OutcomeT]) -> OutcomeT:
+async def _read_shard[OutcomeT: Outcome](request: web.Request, name: str, query: Returns[OutcomeT]) -> OutcomeT:
     """Run a query in the shard of `name`, which also has all resources that refer to it, whatever the key may see."""
     router = router_of(request)
     part = ListPart(len(router.shard_map.steps), cast("Listing", query), router.routes.shard_of(name))
@@ -212,7 +212,9 @@ async def _read_shard(request: web.Request, name: str, query: Returns[OutcomeT])
     return outcome
 
 
-async def _ask_shard(request: web.Request, name: str, query: Returns[OutcomeT]) -> OutcomeT | Refused:
+async def _ask_shard[OutcomeT: Outcome](
+    request: web.Request, name: str, query: Returns[OutcomeT]
+) -> OutcomeT | Refused:
     """Submit a query to the shard of `name` without checking rights. Reveal only counts of what the key may not see."""
     router = router_of(request)
     timeout_ms = request.config_dict[SETTINGS].request_timeout_ms

@@ -15,7 +15,7 @@ from trimaran.api.gateway.submit import router_of
 from trimaran.api.http.request import SETTINGS
 from trimaran.api.input.losses import Loss, loss_by_settings
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.messages import Browse
 from trimaran.storage.operations.queues import GetQueue, QueueInfo
 from trimaran.storage.operations.refusals import Refused
@@ -24,7 +24,9 @@ from trimaran.storage.roles import QUEUES
 from trimaran.storage.settings import QueueSettings
 
 
-async def look_up(request: web.Request, name: str, query: Returns[OutcomeT], kind: str = QUEUES) -> OutcomeT | None:
+async def look_up[OutcomeT: Outcome](
+    request: web.Request, name: str, query: Returns[OutcomeT], kind: str = QUEUES
+) -> OutcomeT | None:
     """Run a query about a resource, without counting it for quotas. Return None if it is refused or not permitted."""
     if not request[GRANT].may(Right.LOOK, name, kind):
         return None

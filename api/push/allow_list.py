@@ -22,7 +22,7 @@ _METADATA_SERVICES = _networks("100.100.100.200 168.63.129.16 192.0.0.192 fd00:e
 """The addresses at which cloud providers serve a machine's credentials, except the link-local addresses."""
 _NEVER = (*_networks("0.0.0.0/8 169.254.0.0/16 224.0.0.0/4 255.255.255.255 fe80::/10 ff00::/8"), *_METADATA_SERVICES)
 _SPECIAL_PURPOSE = _networks("192.0.0.0/24 192.88.99.0/24 2001::/23 3fff::/20")
-"""Address ranges that are not public, although `is_global` is true for them in some versions of Python.
+"""Address ranges that are not public, although `is_global` is true for some of their addresses.
 
 The range of Teredo tunnels is part of 2001::/23.
 """

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Sequence
-from typing import TypeVar
 
 from trimaran.api.gateway.context import GatewayContext
 from trimaran.cluster.client.errors import ClusterError
@@ -19,8 +18,6 @@ LEASE_MS = 10_000
 """The length of a lease. In a FIFO queue, a lease lasts this long plus the request's timeout."""
 RETRY_S = 0.25
 """The pause before an ack or a nack is submitted again while the cluster is unavailable."""
-
-_T = TypeVar("_T")
 
 
 class Settler:
@@ -92,7 +89,7 @@ class Settler:
         return True
 
 
-def _batches[T](items: Sequence[_T]) -> Iterator[Sequence[_T]]:
+def _batches[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
     return (items[start : start + SPANS_MAX] for start in range(0, len(items), SPANS_MAX))
 
 

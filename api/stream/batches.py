@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable
-from typing import Any, TypeVar
+from typing import Any
 
 from trimaran.api.gateway.batcher import AckPart, Batcher, Part, PublishPart
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
@@ -17,7 +17,6 @@ from trimaran.api.stream.requests import KINDS, read_options, respond
 
 ACK_HOLD_S = 0.01
 """The longest that an ack without an id waits for a send, and the longest gap between sends that count as frequent."""
-_T = TypeVar("_T")
 
 
 class _Frame:
@@ -92,7 +91,7 @@ def _document(part: Part, result: Any) -> object:
 class FrameBatcher(Batcher):
     """The batcher of a gateway's streams."""
 
-    def traced(self, first: _Frame, work: Awaitable[_T]) -> Awaitable[_T]:
+    def traced[T](self, first: _Frame, work: Awaitable[T]) -> Awaitable[T]:
         return first.caller.traced(first.kind.route, work)
 
 

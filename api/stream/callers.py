@@ -14,7 +14,7 @@ import asyncio
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from aiohttp import web
 
@@ -34,7 +34,6 @@ Tracer = Callable[[str, str, str, Awaitable[Any]], Awaitable[Any]]
 """Runs a request in a span, given its name, traceparent and tracestate."""
 TRACER = web.RequestKey[Tracer]("tracer")
 """Set on the upgrade request if tracing is enabled."""
-_T = TypeVar("_T")
 
 
 def shared_key(key: AccessKey | None) -> AccessKey | None:
@@ -112,7 +111,7 @@ class Caller:
         for stream in list(self.streams):
             stream.close(CloseCode.UNAUTHORIZED, problem)
 
-    def traced(self, route: str, work: Awaitable[_T], parent: str = "", state: str = "") -> Awaitable[_T]:
+    def traced[T](self, route: str, work: Awaitable[T], parent: str = "", state: str = "") -> Awaitable[T]:
         """Wrap a request in a span if tracing is enabled."""
         return work if self.tracer is None else self.tracer(route, parent, state, work)
 

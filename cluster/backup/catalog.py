@@ -20,7 +20,7 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -41,9 +41,6 @@ Progress = Callable[[str, int], None]
 
 _CLUSTER_ID = re.compile("[0-9a-f]+")
 _date_of_point = attrgetter("at_ms")
-
-_T = TypeVar("_T")
-_R = TypeVar("_R")
 
 
 class ObjectRef(msgspec.Struct, frozen=True):
@@ -148,10 +145,10 @@ def number_of(path: str) -> int | None:
     return int(text) if text.isascii() and text.isdigit() else None
 
 
-def in_parallel[T, R](work: Callable[[_T], _R], items: Iterable[_T]) -> Iterator[_R]:
+def in_parallel[T, R](work: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
     """Yield the result for each item, in order, while the next few are computed in threads."""
 
-    def start(item: _T) -> BackgroundTask[_R]:
+    def start(item: T) -> BackgroundTask[R]:
         return BackgroundTask("backup-fetch", lambda pause: work(item), UNTHROTTLED)
 
     tasks = deque[BackgroundTask[R]]()
@@ -163,7 +160,7 @@ def in_parallel[T, R](work: Callable[[_T], _R], items: Iterable[_T]) -> Iterator
         yield result_of(tasks.popleft())
 
 
-def result_of[R](task: BackgroundTask[_R]) -> _R:
+def result_of[R](task: BackgroundTask[R]) -> R:
     """Wait for a task, and return its result or raise its error."""
     task.join()
     _ = task.ready  # reading the property raises the task's error

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from itertools import count
-from typing import TypeVar
 
 from trimaran.cluster.backup.catalog import OBJECT_BYTES
 from trimaran.cluster.backup.errors import ClusterUnavailableError, PlainBackupError
@@ -19,8 +18,6 @@ REQUEST_TIMEOUT_S = 5.0
 """How long a response may take to begin."""
 WAIT_S = 60.0
 """The longest single wait on the feed."""
-
-_Response = TypeVar("_Response", BackupLogResponse, BackupHoldResponse)
 
 
 class ShardReader:
@@ -119,7 +116,9 @@ class ShardReader:
         self.feed.send(node, BackupHoldRequest(number, is_release))
         return number
 
-    def await_response(self, kind: type[_Response], node: str, number: int, deadline_s: float) -> _Response | None:
+    def await_response[Response: (BackupLogResponse, BackupHoldResponse)](
+        self, kind: type[Response], node: str, number: int, deadline_s: float
+    ) -> Response | None:
         """Return the response to a request, or None if it has not arrived by `deadline_s`."""
         feed = self.feed
         while feed.monotonic() < deadline_s and node in feed.view().sources:

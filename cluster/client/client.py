@@ -22,7 +22,7 @@ import time
 from collections.abc import Awaitable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 
 from msgspec.structs import replace
 
@@ -48,7 +48,6 @@ from trimaran.storage.operations.entry import (
     Keyed,
     Operation,
     Outcome,
-    OutcomeT,
     block_of,
     decode_outcome,
     encode_item,
@@ -89,8 +88,6 @@ probe.
 
 FORGET_AFTER = 16
 """Number of outcomes that are forgotten in one batch. A `Forget` costs each replica a third as much as a send."""
-
-_R = TypeVar("_R")
 
 
 class Submit(Protocol):
@@ -193,7 +190,7 @@ class ShardClient(ControlClient):
 
     # --- operations ---------------------------------------------------------------------------------------------------
 
-    async def submit(
+    async def submit[OutcomeT: Outcome](
         self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
     ) -> Reply[OutcomeT | Refused]:
         """Submit `operation` to the leader and return its outcome.
@@ -479,6 +476,6 @@ def _longest_wait_ms(operation: Operation) -> int:
     return wait_ms if wait_ms >= 0 else WAIT_MS_MAX
 
 
-def _result_of[R](future: asyncio.Future[_R]) -> _R | None:
+def _result_of[R](future: asyncio.Future[R]) -> R | None:
     """Return the future's result if it has one, otherwise None."""
     return future.result() if future.done() and not future.cancelled() and future.exception() is None else None

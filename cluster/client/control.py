@@ -54,7 +54,7 @@ from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import Outcome, OutcomeT, Query, is_query
+from trimaran.storage.operations.entry import Outcome, Query, is_query
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records.key_record import NO_RECORD, KeyRecord
 
@@ -391,7 +391,9 @@ class ControlClient:
             raise ClusterError("not_done", f"the replica {name} is unreachable")
         return await self._request(request, timeout_ms, link.connection)
 
-    async def read_local(self, query: Returns[OutcomeT], *, timeout_ms: int) -> LocalReadResponse[OutcomeT | Refused]:
+    async def read_local[OutcomeT: Outcome](
+        self, query: Returns[OutcomeT], *, timeout_ms: int
+    ) -> LocalReadResponse[OutcomeT | Refused]:
         """Answer `query` from the local replica's applied state, however stale. Raises `ClusterError`."""
         assert is_query(query), "only queries can be answered locally"
         response = await self._request(

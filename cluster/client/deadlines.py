@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TypeVar
 
 GRANULARITY_S = 0.05
 """Maximum delay with which an expired deadline is noticed."""
-
-_T = TypeVar("_T")
 
 
 class Deadlines[T]:
     """Calls `expire` for each waiter whose deadline has passed."""
 
-    def __init__(self, expire: Callable[[_T], None]) -> None:
+    def __init__(self, expire: Callable[[T], None]) -> None:
         self._expire = expire
-        self._buckets: dict[int, dict[_T, None]] = {}
+        self._buckets: dict[int, dict[T, None]] = {}
 
-    def add(self, waiter: _T, timeout_s: float) -> dict[_T, None]:
+    def add(self, waiter: T, timeout_s: float) -> dict[T, None]:
         """Set a deadline for `waiter`. Return its bucket, from which the caller deletes the waiter when it is done."""
         loop = asyncio.get_running_loop()
         number = int((loop.time() + timeout_s) / GRANULARITY_S) + 1

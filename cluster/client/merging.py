@@ -21,7 +21,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate, islice, repeat
-from typing import TYPE_CHECKING, Literal
+from typing import Literal, TypeIs
 
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.fan_outs import FanOuts
@@ -35,9 +35,6 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, SendKey, Sent, shifted_keys
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Settled, spans_of
 from trimaran.storage.options import Run, append_runs
-
-if TYPE_CHECKING:
-    from typing import TypeIs
 
 MERGED_MESSAGES_MAX = 256
 """Messages per merged operation. This is the most that a leader puts into one entry if it handles them one by one."""

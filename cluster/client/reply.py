@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Generic, NamedTuple
+from typing import NamedTuple
 
-from trimaran.storage.operations.entry import OutcomeT_co
+from trimaran.storage.operations.entry import Outcome
 
 
-class Reply(NamedTuple, Generic[OutcomeT_co]):
+class Reply[OutcomeT: Outcome = Outcome](NamedTuple):
     """An outcome and its block: message bodies, the records that a command has replaced, or nothing."""
 
-    outcome: OutcomeT_co
+    outcome: OutcomeT
     block: memoryview

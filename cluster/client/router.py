@@ -45,7 +45,7 @@ from trimaran.storage.operations.access_keys import AccessKeyOperation
 from trimaran.storage.operations.authorities import NameSuccessor
 from trimaran.storage.operations.backup import ResumeCluster
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import Operation, Outcome, OutcomeT, is_query
+from trimaran.storage.operations.entry import Operation, Outcome, is_query
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import DIFFERENT_SHARDS, MOVED, Refused
@@ -253,13 +253,13 @@ class ShardRouter:
 
     # --- operations ---------------------------------------------------------------------------------------------------
 
-    def submit_to(
+    def submit_to[OutcomeT: Outcome](
         self, shard: int, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
     ) -> Awaitable[Reply[OutcomeT | Refused]]:
         """Submit an operation to one shard, whatever its names. See `ShardClient.submit`."""
         return self.client_of(shard).submit(operation, block, timeout_ms=timeout_ms)
 
-    async def submit(
+    async def submit[OutcomeT: Outcome](
         self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
     ) -> Reply[OutcomeT | Refused]:
         """Submit an operation to the shard of its names, or to shard 0 if it has none. See `ShardClient.submit`."""
@@ -426,7 +426,9 @@ class ShardRouter:
 
     # --- local reads --------------------------------------------------------------------------------------------------
 
-    async def read_local(self, query: Returns[OutcomeT], *, timeout_ms: int) -> LocalReadResponse[OutcomeT | Refused]:
+    async def read_local[OutcomeT: Outcome](
+        self, query: Returns[OutcomeT], *, timeout_ms: int
+    ) -> LocalReadResponse[OutcomeT | Refused]:
         """Answer a query from this node's replica of its shard, or else from another replica, however stale.
 
         Lists leave out the shards that cannot be reached. Raises `ClusterError`.

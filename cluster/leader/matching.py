@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from trimaran.storage.filters.budget import Budget, Resumable
 from trimaran.storage.limits import MATCHING_STEPS_MAX
@@ -27,7 +27,6 @@ TIMEOUT_S = 5.0
 reason for the failure.
 """
 
-T = TypeVar("T")
 RequestId = tuple[int, int]
 """Session and sequence number of a gateway's request."""
 
@@ -79,7 +78,7 @@ class Matching:
                     if not lines[line]:
                         del lines[line]
 
-    def with_timeout(self, pieces: Resumable[T], arrived_s: float) -> Resumable[T | Refused]:
+    def with_timeout[T](self, pieces: Resumable[T], arrived_s: float) -> Resumable[T | Refused]:
         """Run `pieces`, but return `MATCHING_OVERLOAD` once `TIMEOUT_S` has passed since `arrived_s`."""
         while True:
             try:

@@ -15,7 +15,7 @@ Over TLS (`cluster.network.tls`), the name in a HELLO must match the name in the
 from __future__ import annotations
 
 import struct
-from typing import Generic, Literal
+from typing import Literal
 
 import msgspec
 
@@ -26,7 +26,7 @@ from trimaran.storage.dates import Calendar
 from trimaran.storage.instants import Instant
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import OPERATION_BYTES_MAX
-from trimaran.storage.operations.entry import OutcomeT_co, Query
+from trimaran.storage.operations.entry import Outcome, Query
 from trimaran.storage.records.key_record import NO_RECORD, KeyPolicy, KeyRecord
 
 VERSION = 7
@@ -344,7 +344,7 @@ class LocalReadRequest(msgspec.Struct, array_like=True, frozen=True, tag=2):
     query: Query
 
 
-class LocalReadResponse(msgspec.Struct, Generic[OutcomeT_co], array_like=True, frozen=True, tag=2):
+class LocalReadResponse[OutcomeT: Outcome = Outcome](msgspec.Struct, array_like=True, frozen=True, tag=2):
     """The result of a local read, from the state as of `applied_index` (`cluster.replica.staleness`).
 
     `block` holds the bodies that belong to a `Page`. `staleness_ms` is None if this replica has not learned the commit
@@ -352,7 +352,7 @@ class LocalReadResponse(msgspec.Struct, Generic[OutcomeT_co], array_like=True, f
     """
 
     number: int
-    outcome: OutcomeT_co
+    outcome: OutcomeT
     block: bytes
     applied_index: int
     staleness_ms: int | None

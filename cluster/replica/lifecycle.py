@@ -11,7 +11,6 @@ from contextlib import suppress
 from enum import Enum, auto
 from math import inf
 from pathlib import Path
-from typing import TypeVar
 
 import structlog
 
@@ -52,7 +51,6 @@ LOSS_REMEDY = (
 )
 
 _log = structlog.get_logger()
-_T = TypeVar("_T")
 
 
 class TickResult(Enum):
@@ -221,7 +219,7 @@ class Lifecycle:
         """Run `Replica.response_tick`. Return False if the store may be damaged."""
         return self._run_if_intact(lambda replica: replica.response_tick(), False)
 
-    def _run_if_intact(self, tick: Callable[[Replica], _T], otherwise: _T) -> _T:
+    def _run_if_intact[T](self, tick: Callable[[Replica], T], otherwise: T) -> T:
         """Call `tick` and return its result, provided that the store is healthy.
 
         Return `otherwise` if damage or a repair message is waiting to be handled, or if `tick` runs into damage.

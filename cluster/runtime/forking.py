@@ -129,7 +129,7 @@ class Fork:
         # loop. The stop signals therefore stay blocked until the child has reset its handlers.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
         # Unregister the current task during the fork, so that the child does not inherit it as the running task. Python
-        # 3.14 records the running task per thread, not per event loop. With an inherited running task, the child's new
+        # records the running task per thread, not per event loop. With an inherited running task, the child's new
         # event loop would refuse to run any task of its own.
         asyncio._leave_task(loop, task)
         try:

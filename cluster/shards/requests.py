@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import SHARD_MAP_CHANGED, Refused
 from trimaran.storage.operations.shards.operations import ListNames, NameInfo, PutShardMap
 from trimaran.storage.records.shards import ShardMap
@@ -24,7 +24,7 @@ class Names(NamedTuple):
     links: list[tuple[str, str]]
 
 
-async def ask(router: ShardRouter, shard: int, operation: Returns[OutcomeT]) -> OutcomeT:
+async def ask[OutcomeT: Outcome](router: ShardRouter, shard: int, operation: Returns[OutcomeT]) -> OutcomeT:
     """Submit an operation that no rule refuses. Raises `ClusterError`, also if the leader refuses it."""
     outcome = (await router.submit_to(shard, operation, timeout_ms=TIMEOUT_MS)).outcome
     if isinstance(outcome, Refused):

@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterator
 from functools import cache
 from importlib import import_module
 from itertools import pairwise
-from typing import Any, get_origin
+from types import get_original_bases
+from typing import Any, get_origin, is_typeddict
 
 from docs.generate.markup import anchor, fenced, inline, prose, table
 
@@ -79,7 +80,7 @@ def _class(cls: type) -> Iterator[str]:
     if is_error:
         yield f"A subclass of `{cls.__bases__[0].__name__}`."
         bases = [cls]
-    bases += [base for base in getattr(cls, "__orig_bases__", ()) if isinstance(base, type) and issubclass(base, dict)]
+    bases += _typed_dict_bases(cls)
     attributes: dict[str, tuple[str, str]] = {}
     methods: dict[str, Any] = {}
     for base in reversed(bases):
@@ -103,6 +104,13 @@ def _class(cls: type) -> Iterator[str]:
         if is_public(name, method.__doc__):
             yield f"#### {cls.__name__}.{name}"
             yield from _function(name, method)
+
+
+def _typed_dict_bases(cls: type) -> Iterator[type]:
+    """Yield the classes from which a TypedDict inherits keys, the nearest first. Its `__mro__` omits them."""
+    for base in filter(is_typeddict, get_original_bases(cls)):
+        yield base
+        yield from _typed_dict_bases(base)
 
 
 @cache

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 PAUSE_S = 0.0005
 """Minimum pause between two steps. It releases the GIL, so that a waiting thread runs immediately."""
@@ -65,8 +65,6 @@ class Pace(NamedTuple):
 UNTHROTTLED = Pace(inf, 1.0)
 """No limit on bytes or time: the task pauses only for `PAUSE_S`."""
 
-_T = TypeVar("_T")
-
 
 class StoppedError(Exception):
     """Raised inside a task that has been cancelled."""
@@ -81,15 +79,15 @@ class BackgroundTask[T]:
     At a limit on processes, the system refuses new threads. The task then counts as running, and each poll tries again.
     """
 
-    def __init__(self, name: str, work: Callable[[Pause], _T], pace: Pace) -> None:
+    def __init__(self, name: str, work: Callable[[Pause], T], pace: Pace) -> None:
         self._pace = pace
-        self._result: _T | None = None
+        self._result: T | None = None
         self._error: BaseException | None = None
         self._stopping = threading.Event()
         self._due_s = time.monotonic()
         self._begun_s = 0.0
         self._name = name
-        self._unstarted: Callable[[Pause], _T] | None = work
+        self._unstarted: Callable[[Pause], T] | None = work
         self._thread: threading.Thread | None = None
         self._try_to_start()
 
@@ -100,7 +98,7 @@ class BackgroundTask[T]:
             self._thread = thread
             self._unstarted = None
 
-    def _run(self, work: Callable[[Pause], _T]) -> None:
+    def _run(self, work: Callable[[Pause], T]) -> None:
         # Only this call may reference `work`: an LMDB transaction in its closure lives as long as any reference to it.
         self._begun_s = self._pace.clock()
         try:
@@ -134,10 +132,10 @@ class BackgroundTask[T]:
         return True
 
     @property
-    def result(self) -> _T:
+    def result(self) -> T:
         """The task's result. Valid only when `ready` is true."""
         assert not self.is_running, "the task has not finished"
-        return cast("_T", self._result)
+        return cast("T", self._result)
 
     def close(self) -> None:
         """Cancel the task. It stops at its next pause."""

@@ -31,7 +31,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from math import inf
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from trimaran.storage.base.background import BackgroundTask, Pace
 from trimaran.storage.base.cipher import StorageKey
@@ -84,8 +84,6 @@ HOUSEKEEPING_S = 1.0
 
 EXPORT_PACE = Pace(200 * 1024 * 1024, 0.5)
 """Pace at which bodies are read for another replica."""
-
-_Reader = TypeVar("_Reader", bound="SnapshotFile | BackgroundTask[Any]")
 
 
 def segment_size(bytes_max: int, existing_bytes: int | None = None) -> int:
@@ -531,7 +529,7 @@ class DiskStore(Store):
     def start_check(self, pace: Pace) -> BackgroundTask[SpanDigest]:
         return self._track(start_check(self._log, self._live, pace))
 
-    def _track(self, reader: _Reader) -> _Reader:
+    def _track[Reader: SnapshotFile | BackgroundTask[Any]](self, reader: Reader) -> Reader:
         """Remember a background task so that `close` waits for it. Finished ones are dropped: they may hold
         megabytes.
         """

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps
 from pathlib import Path
-from typing import Concatenate, NoReturn, ParamSpec, Protocol, TypeVar, cast
+from typing import Concatenate, NoReturn, Protocol, cast
 
 from trimaran.storage.base.disk import free_bytes
 from trimaran.storage.base.protocols import StorageFailure
@@ -45,16 +45,11 @@ class _Guarded(Protocol):
     _guard: FailStop
 
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
-_G = TypeVar("_G", bound=_Guarded)
-
-
-def fail_stop[G: _Guarded, **P, T](method: Callable[Concatenate[_G, _P], _T]) -> Callable[Concatenate[_G, _P], _T]:
+def fail_stop[G: _Guarded, **P, T](method: Callable[Concatenate[G, P], T]) -> Callable[Concatenate[G, P], T]:
     """Apply the rule to a method, through its object's `_guard`."""
 
     @wraps(method)
-    def guarded(self: _G, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    def guarded(self: G, /, *args: P.args, **kwargs: P.kwargs) -> T:
         if self._guard.failure is not None:
             raise self._guard.stopped_error()
         try:
@@ -62,4 +57,4 @@ def fail_stop[G: _Guarded, **P, T](method: Callable[Concatenate[_G, _P], _T]) ->
         except STORAGE_ERRORS as error:
             self._guard.stop_and_raise(error)
 
-    return cast("Callable[Concatenate[_G, _P], _T]", guarded)
+    return cast("Callable[Concatenate[G, P], T]", guarded)

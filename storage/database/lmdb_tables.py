@@ -37,9 +37,9 @@ _DAMAGE = (
     *(lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.VersionMismatchError),
     *(lmdb.IncompatibleError, lmdb.CursorFullError, lmdb.PageFullError, lmdb.ProblemError, lmdb.BadTxnError),
 )
-type Transaction = "lmdb.Transaction[memoryview]"
-type Database = "lmdb._Database"
-type Cursor = "lmdb.Cursor[memoryview]"
+type Transaction = lmdb.Transaction[memoryview]
+type Database = lmdb._Database
+type Cursor = lmdb.Cursor[memoryview]
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_checkpoint = msgspec.msgpack.Decoder(Checkpoint).decode

@@ -10,7 +10,6 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from math import inf
-from typing import TypeVar
 
 import msgspec
 from isal.isal_zlib import crc32
@@ -32,8 +31,6 @@ from trimaran.storage.keys import ENTRIES, read_entry_key, u64
 from trimaran.storage.log.format import encode_fingerprint, fingerprint_of
 
 _CHECKSUM_BYTES = 4
-_K = TypeVar("_K")
-_V = TypeVar("_V")
 
 Entries = dict[int, tuple[int, bytes]]
 """The term and payload of log entries, by index."""
@@ -73,15 +70,15 @@ _decode_entries = msgspec.msgpack.Decoder(Entries).decode
 class _Table[K, V]:
     """A dictionary with an undo log of the changes since the last commit."""
 
-    def __init__(self, values: dict[_K, _V]) -> None:
+    def __init__(self, values: dict[K, V]) -> None:
         self.values = values
-        self._overwritten: dict[_K, _V | None] = {}
+        self._overwritten: dict[K, V | None] = {}
 
-    def put(self, key: _K, value: _V) -> None:
+    def put(self, key: K, value: V) -> None:
         self._overwritten.setdefault(key, self.values.get(key))
         self.values[key] = value
 
-    def delete(self, key: _K) -> None:
+    def delete(self, key: K) -> None:
         self._overwritten.setdefault(key, self.values.get(key))
         self.values.pop(key, None)
 
@@ -92,7 +89,7 @@ class _Table[K, V]:
     def commit(self) -> None:
         self._overwritten.clear()
 
-    def committed(self) -> dict[_K, _V]:
+    def committed(self) -> dict[K, V]:
         """Return the values as of the last commit."""
         values = dict(self.values)
         for key, value in self._overwritten.items():

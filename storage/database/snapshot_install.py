@@ -7,7 +7,6 @@ import tempfile
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -37,8 +36,6 @@ from trimaran.storage.keys import ENTRIES, read_entry_key
 from trimaran.storage.log.file_index import FileIndex
 from trimaran.storage.log.format import decode_fingerprint
 from trimaran.storage.log.log import DiskLog
-
-_T = TypeVar("_T")
 
 
 class MissingBodiesError(ValueError):
@@ -126,7 +123,7 @@ class DiskSnapshotInstaller(SnapshotInstaller):
         if available < size:
             raise SnapshotError(f"not enough space for {subject} of {size} bytes: {max(0, available)} are available")
 
-    def _run_import(self, action: Callable[[], _T]) -> _T:
+    def _run_import[T](self, action: Callable[[], T]) -> T:
         """Run an action on the body import. If the disk is full, discard all received bodies."""
         try:
             return self._run(action)
@@ -134,7 +131,7 @@ class DiskSnapshotInstaller(SnapshotInstaller):
             self.forget()
             raise
 
-    def _run(self, work: Callable[[], _T]) -> _T:
+    def _run[T](self, work: Callable[[], T]) -> T:
         """Run `work`. A full disk fails only the transfer, while any other disk error stops the store."""
         try:
             return work()

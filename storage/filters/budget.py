@@ -8,12 +8,10 @@ messages each time. The clock is checked as well, because machines differ and di
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import TypeVar
 
 from trimaran.storage.limits import MATCHING_STEPS_MAX
 
-T = TypeVar("T")
-Resumable = Generator[None, None, T]
+type Resumable[T] = Generator[None, None, T]
 """A computation that yields whenever its budget is exhausted, and is resumed with a new budget."""
 
 READ_BYTES = 32

@@ -26,7 +26,7 @@ from __future__ import annotations
 import struct
 import sys
 from array import array
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 from isal.isal_zlib import crc32
@@ -69,8 +69,6 @@ Fragment = tuple[int, bytes]
 
 IndexRange = tuple[int, int]
 """A half-open range of log indexes: (first, end)."""
-
-_T = TypeVar("_T")
 
 
 class Fingerprint(NamedTuple):
@@ -179,7 +177,7 @@ def encode_record(
     return sized.ljust(round_up_to_page(len(sized), page_bytes), b"\0")
 
 
-def decode_record[T](kind: type[_T], data: bytes | memoryview, salt: int, position: int) -> _T | None:
+def decode_record[T](kind: type[T], data: bytes | memoryview, salt: int, position: int) -> T | None:
     """Decode the record at the start of `data`, or return None if it is damaged."""
     if len(data) < _RECORD.size:
         return None

@@ -23,7 +23,7 @@ import secrets
 from collections.abc import Callable, Container
 from functools import wraps
 from itertools import pairwise
-from typing import Concatenate, ParamSpec, TypeVar
+from typing import Concatenate
 
 import msgspec
 
@@ -58,15 +58,12 @@ SEGMENT_BYTES = 32 << 20
 SPARES = 4
 """Number of preallocated files: one for the next segment, one for compaction, and two for acks on a full disk."""
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
-
-def _fail_stop[**P, T](method: Callable[Concatenate[DiskLog, _P], _T]) -> Callable[Concatenate[DiskLog, _P], _T]:
+def _fail_stop[**P, T](method: Callable[Concatenate[DiskLog, P], T]) -> Callable[Concatenate[DiskLog, P], T]:
     """Stop the log at the first disk error. That call and every later write raise `StorageFailure`."""
 
     @wraps(method)
-    def guarded(self: DiskLog, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    def guarded(self: DiskLog, /, *args: P.args, **kwargs: P.kwargs) -> T:
         if self._failure is not None:
             raise StorageFailure(f"the log has stopped accepting writes: {self._failure}") from self._failure
         try:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Self, TypeVar, cast
+from typing import Any, ClassVar, Self, cast
 
 import msgspec
 
@@ -11,10 +11,8 @@ from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Trait
 from trimaran.storage.records.authorities import Actor
 from trimaran.storage.rights import Need, Right
 
-_OutcomeT_co = TypeVar("_OutcomeT_co", covariant=True)
 
-
-class Returns[OutcomeT_co](msgspec.Struct, array_like=True, frozen=True):
+class Returns[OutcomeT](msgspec.Struct, array_like=True, frozen=True):
     """An operation or a query. The type argument is its outcome when it is not refused.
 
     Queries derive from this class directly. The argument only serves the type checker, which uses it to infer the
@@ -110,7 +108,7 @@ class Returns[OutcomeT_co](msgspec.Struct, array_like=True, frozen=True):
         return 1
 
 
-class Command(Returns[_OutcomeT_co], frozen=True):
+class Command[OutcomeT](Returns[OutcomeT], frozen=True):
     """An operation that changes the state: the leader appends it to the log, and every replica applies it."""
 
     traits: ClassVar[CommandTraits]

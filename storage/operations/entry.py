@@ -24,10 +24,9 @@ the operation adds messages.
 from __future__ import annotations
 
 import struct
-import typing
 from collections.abc import Iterable, Iterator
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Self, get_args
+from typing import Any, Self, TypeIs, get_args
 
 import msgspec
 
@@ -89,9 +88,6 @@ from trimaran.storage.operations.transactions import Committed, Transaction
 from trimaran.storage.operations.workflows.commands import WorkflowOperation, WorkflowUploaded
 from trimaran.storage.operations.workflows.queries import WorkflowQuery, WorkflowQueryOutcome
 from trimaran.storage.rights import Need, Right
-
-if TYPE_CHECKING:
-    from typing import TypeIs, TypeVar
 
 ITEM_HEADER = struct.Struct("<QQII")
 ENTRY_HEADER = struct.Struct("<BQ")
@@ -290,13 +286,6 @@ Outcome = (
 
 Operation = Returns[Outcome]
 """An operation or query with any outcome."""
-
-OutcomeT = typing.TypeVar("OutcomeT", bound=Outcome)
-
-if TYPE_CHECKING:
-    OutcomeT_co = TypeVar("OutcomeT_co", bound=Outcome, covariant=True, default=Outcome)
-else:  # before Python 3.13, only the type checker's `TypeVar` takes a default
-    OutcomeT_co = typing.TypeVar("OutcomeT_co", bound=Outcome, covariant=True)
 
 
 # --- encoding ---------------------------------------------------------------------------------------------------------

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
 from trimaran.storage.operations.command import Returns
-
-_O = TypeVar("_O", bound=Returns[Any])
 
 
 def wait_ms_of(operation: Returns[Any]) -> int:
@@ -18,7 +16,7 @@ def wait_ms_of(operation: Returns[Any]) -> int:
     return wait_ms
 
 
-def with_wait[O: Returns[Any]](operation: _O, wait_ms: int) -> _O:
+def with_wait[O: Returns[Any]](operation: O, wait_ms: int) -> O:
     """Return a long poll with another wait."""
     inner: Any = operation.inner
     return operation.with_inner(replace(inner, wait_ms=wait_ms))

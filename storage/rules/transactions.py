@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 import msgspec
 
@@ -20,8 +19,6 @@ from trimaran.storage.operations.transactions import Committed, Step, Transactio
 from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.rules.messages import find_message
 from trimaran.storage.work.unit_of_work import UnitOfWork
-
-T = TypeVar("T")
 
 
 class UndoLog(State):

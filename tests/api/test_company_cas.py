@@ -33,16 +33,7 @@ from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles
 
 
 @pytest.fixture(autouse=True)
-def _strictest_defaults(monkeypatch):
-    """Combine the defaults of Python 3.11 and 3.13, so that either version shows what the other would refuse."""
-    create = ssl.create_default_context
-
-    def create_strictest(*arguments, **options):
-        context = create(*arguments, **options)
-        context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_STRICT
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", create_strictest)
+def _clean_environment(monkeypatch):
     monkeypatch.setenv("no_proxy", "*")
     for variable in ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "AWS_CA_BUNDLE", "SSL_CERT_DIR"):
         monkeypatch.delenv(variable, raising=False)

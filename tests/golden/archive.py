@@ -19,7 +19,6 @@ time.time_ns = lambda real=time.time_ns: real() - {age_ns}
 def extract(archive: Path, directory: Path) -> dict[str, str]:
     """Unpack an archive. Returns the environment in which a process's clock continues from its newest file."""
     with tarfile.open(archive) as opened:
-        opened.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11 has filters from 3.11.4 on.
         opened.extractall(directory)
         recorded_s = max(member.mtime for member in opened) + 1
     (folder := directory / "clock").mkdir()

@@ -19,14 +19,12 @@ import tomllib
 import zlib
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
 from tests import programs
 from tests.processes.nodes import Node
 
-T = TypeVar("T")
 HERE = Path(__file__).resolve().parent
 REPOSITORY = HERE.parents[1]
 CACHE = Path(sys.prefix) / "releases"
@@ -151,7 +149,6 @@ def unpack(release: Release, entries: tuple[str, ...], tree: Path) -> None:
     """Write these top-level entries of a release into `tree`, as far as the release has them."""
     present = _git(REPOSITORY, "ls-tree", "--name-only", release.commit, *entries).decode().split()
     with tarfile.open(fileobj=io.BytesIO(_git(REPOSITORY, "archive", release.commit, *present))) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11 has filters from 3.11.4 on.
         archive.extractall(tree)
 
 

@@ -21,7 +21,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from math import ceil, inf
-from typing import Any, Literal, NoReturn, TypeVar, cast
+from typing import Any, Literal, NoReturn, cast
 from unittest.mock import patch
 
 import msgspec
@@ -85,7 +85,6 @@ from trimaran.storage.operations.send import Send
 from trimaran.storage.queries import queues as queue_queries
 from trimaran.storage.rules import filter_indexes
 
-T = TypeVar("T")
 RESTART_S = (0.3, 1.5)
 """Delay before a node that has exited is restarted, as systemd would do."""
 HOP_S = (0.0001, 0.0005)
@@ -715,7 +714,7 @@ class World:
 
         return await self.through(name, submit, level_of(operation))
 
-    async def through(self, name: str, work: Callable[[RecordingClient], Awaitable[T]], level: int = LEVEL_MIN) -> T:
+    async def through[T](self, name: str, work: Callable[[RecordingClient], Awaitable[T]], level: int = LEVEL_MIN) -> T:
         """Run `work` in the gateway of machine `name`. Raises `BrokenError`, and any error of `work`.
 
         A gateway whose release does not support `level` has no route for the work.

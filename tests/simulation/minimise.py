@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -13,7 +12,6 @@ from tests.simulation.plan import Plan
 SALTS = (0, 1, 2)
 """Removing an event shifts the random numbers of the rest, so each smaller plan is tried with several salts."""
 RUNS_MAX = 400
-T = TypeVar("T")
 
 
 class Minimiser:
@@ -59,7 +57,7 @@ class Minimiser:
                 return salted
         return None
 
-    def _fewer(self, plan: Plan, items: Sequence[T], put: Callable[[Plan, list[T]], None]) -> Plan:
+    def _fewer[T](self, plan: Plan, items: Sequence[T], put: Callable[[Plan, list[T]], None]) -> Plan:
         """Remove halves, then quarters and so on of `items` while the failure persists (Zeller's delta debugging)."""
         kept, size = list(items), len(items)
         while size:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, TypeVar
+from typing import Any
 
 from trimaran.storage import records
 from trimaran.storage.base.cipher import StorageKey
@@ -21,9 +21,6 @@ from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.keys import LEVEL_KEY, chunk_key, entry_key, read_entry_key, u32
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 from trimaran.storage.records import BlockSlice, Chunk, Segment
-
-_Store = TypeVar("_Store", bound=Store)
-_Work = TypeVar("_Work", Snapshot, BackgroundRead, BodyReader)
 
 KINDS = ("memory", "disk")
 ALL_KINDS = (*KINDS, "encrypted")
@@ -91,7 +88,7 @@ def tick(store: Store) -> Iterator[Store]:
     store.commit()
 
 
-def at_level[_Store: Store](store: _Store, level: int = LEVEL_MAX) -> _Store:
+def at_level[S: Store](store: S, level: int = LEVEL_MAX) -> S:
     """Put an empty store at `level`, as a new cluster's first entry does."""
     if level > LEVEL_MIN:
         with tick(store):
@@ -154,7 +151,7 @@ def live_bodies(store: Store) -> dict[int, bytes]:
 # --- background tasks and snapshot transfers --------------------------------------------------------------------------
 
 
-def finished[Work: (Snapshot, BackgroundRead, BodyReader)](work: _Work) -> _Work:
+def finished[Work: (Snapshot, BackgroundRead, BodyReader)](work: Work) -> Work:
     """Wait for a snapshot, digest or body read to finish, and return it."""
     join = getattr(work, "join", None)
     if join is not None:

@@ -430,7 +430,6 @@ async def test_worker_waits_for_the_cluster_and_exits_if_access_is_denied(monkey
         await Worker(app).run()
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are lazy from 3.14 on")
 def test_type_hint_may_be_a_forward_reference() -> None:
     source, names = "@app.task(name='ship')\ndef ship(box: Box): return 7\nclass Box: pass", {"app": App()}
     exec(compile(source, "shop.py", "exec", dont_inherit=True), names)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from pathlib import Path
-from typing import Any, NamedTuple, TypedDict, TypeVar
+from typing import Any, Generic, NamedTuple, TypedDict, TypeVar
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -27,7 +27,6 @@ from trimaran.testing import InMemoryCluster
 
 pytestmark = pytest.mark.slow
 
-T = TypeVar("T")
 NOON, ID = datetime(2030, 1, 1, 12, tzinfo=UTC), uuid.UUID(int=7)
 BERLIN = datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
 
@@ -69,6 +68,14 @@ class Price:
 @dataclass
 class Box[T]:
     item: T
+
+
+Item = TypeVar("Item")
+
+
+@dataclass
+class Crate(Generic[Item]):  # noqa: UP046 - Applications also declare generic classes in this way.
+    item: Item
 
 
 class Point(NamedTuple):
@@ -188,6 +195,8 @@ INTACT = [
     (Price, Price(3)),
     (Box[Any], Box((1, 2))),
     (Box[date], Box(date(2030, 1, 1))),
+    (Crate[Any], Crate((1, 2))),
+    (Crate[date], Crate(date(2030, 1, 1))),
     (Point, Point(1, date(2030, 1, 1))),
     (Point | Colour | Ping, Ping(NOON)),
     (Point | Colour | Ping, Colour.RED),
@@ -206,6 +215,7 @@ INTACT = [
     (Any, {BERLIN: (BERLIN.astimezone(ZoneInfo("Europe/Paris")), {BERLIN}, NOON)}),
     (set[datetime], {BERLIN}),
     (Box[datetime], Box(BERLIN)),
+    (Crate[datetime], Crate(BERLIN)),
     (Ping, Ping(BERLIN)),
     (Meeting, Meeting(starts=[BERLIN])),
     (Any, Counter("aab")),
@@ -236,6 +246,7 @@ def test_value_arrives_intact(hint, value, send):
         (Renamed, {"value": "a"}, Renamed(value="a")),
         (Ping, {"sentAt": NOON}, Ping(NOON)),
         (Box[datetime], {"item": BERLIN}, Box(BERLIN)),
+        (Crate[datetime], {"item": BERLIN}, Crate(BERLIN)),
         (dict, Mail("ann"), {"to": "ann"}),
         (date, "2030-01-01", date(2030, 1, 1)),
         (dict[str, str], OrderedDict(size=Size.LARGE), {"size": "l"}),

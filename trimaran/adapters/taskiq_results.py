@@ -56,7 +56,7 @@ def is_same(sent: Any, arrived: Any) -> bool:
     if isinstance(sent, dict) and isinstance(arrived, dict):
         return sent.keys() == arrived.keys() and all(is_same(sent[key], arrived[key]) for key in sent)
     if isinstance(sent, list | tuple) and isinstance(arrived, list | tuple):
-        return len(sent) == len(arrived) and all(map(is_same, sent, arrived))
+        return len(sent) == len(arrived) and all(map(is_same, sent, arrived, strict=True))
     if isinstance(sent, float) and math.isnan(sent):
         return isinstance(arrived, float) and math.isnan(arrived)
     if isinstance(sent, datetime | time) and has_zone_rules(sent):

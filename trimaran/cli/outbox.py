@@ -9,7 +9,7 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple
 
 from cyclopts import App, Parameter, validators
 
@@ -32,7 +32,6 @@ from trimaran.outbox.watcher import Watcher
 from trimaran.supervision import logs, monitoring
 from trimaran.supervision.status import Report
 
-T = TypeVar("T")
 SCHEMA_REMEDY = "run a relay with a role of its own: ALTER ROLE name SET search_path = schema"
 """Unlike `options` in the URL, this also works behind PgBouncer."""
 PARKED_SHOWN_MAX = 100

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from weakref import WeakKeyDictionary, WeakSet, finalize, ref
 
 from trimaran.common.threads import (
@@ -27,7 +27,6 @@ from trimaran.common.threads import (
     unpatched,
 )
 
-T = TypeVar("T")
 INLINE_SLICE_S = 0.05
 """Without a background thread, waiting threads take turns of this length at running the loop."""
 
@@ -45,7 +44,7 @@ class _Connections(Protocol):
     async def close(self) -> None: ...
 
 
-class _Result(Future[T]):
+class _Result[T](Future[T]):
     """The future of a coroutine on the background loop. Waiting for it blocks only the calling thread or greenlet."""
 
     def __init__(self, owner: _Loop) -> None:
@@ -86,7 +85,7 @@ class _Loop:
         self._running_thread: int | None = None
         self._process = os.getpid()
 
-    def start(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def start[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Schedule a coroutine on the loop, starting the thread if necessary. Cancelling the future cancels it."""
         self.check_fork()
         loop = self._loop if self.has_thread and self._loop is not None else self._start_loop()
@@ -94,7 +93,7 @@ class _Loop:
         loop.call_soon_threadsafe(_start_task, loop, coroutine, result)
         return result
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop and return its result. Interrupting the wait cancels the coroutine."""
         if not self.can_block:
             coroutine.close()

@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 from urllib.parse import quote
 from uuid import uuid4
 
@@ -20,7 +20,6 @@ from trimaran.client.leases import RECEIPTS_MAX
 from trimaran.client.nodes import Response
 from trimaran.client.tracebacks import shorten
 
-T = TypeVar("T")
 LEASE_S = 30.0
 """The lease of a consumer whose queue has a `lease_ms` of 0, as SQS allows."""
 LEASE_AGE_S_MAX = 1.0

@@ -7,7 +7,6 @@ import re
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from copy import copy
-from typing import TypeVar
 
 from trimaran.client.errors import APIError, TrimaranError, Unencodable
 
@@ -16,8 +15,6 @@ IN_FLIGHT_MAX = 2
 BATCH_ITEMS_MAX = 256
 BATCH_BYTES_MAX = 1024 * 1024
 
-A = TypeVar("A")
-B = TypeVar("B")
 _INVALID_INDEX = re.compile(r"^\$\.messages\[(\d+)\]")
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from types import TracebackType
-from typing import Any, Self, TypeVar, Unpack, overload
+from typing import Any, Self, Unpack, overload
 
 from trimaran.client.background import CLIENTS, LOOP
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
@@ -24,9 +24,6 @@ from trimaran.client.sent import Published, message_ids, read_published
 from trimaran.client.subscription import WAIT_S, receive_params
 from trimaran.client.topics import AsyncTopic
 from trimaran.client.transport.direct import DirectConnection
-
-T = TypeVar("T")
-S = TypeVar("S")
 
 
 class Client:
@@ -97,7 +94,7 @@ class Client:
     @overload
     def queue(self, name: str) -> Queue[Any]: ...
     @overload
-    def queue(self, name: str, body_type: type[T]) -> Queue[T]: ...
+    def queue[T](self, name: str, body_type: type[T]) -> Queue[T]: ...
     def queue(self, name: str, body_type: type[Any] | None = None) -> Queue[Any]:
         """Return a handle for a queue, without making a request. See `AsyncClient.queue` for `body_type`."""
         return Queue(self, name, body_type)
@@ -105,7 +102,7 @@ class Client:
     @overload
     def topic(self, name: str) -> Topic[Any]: ...
     @overload
-    def topic(self, name: str, body_type: type[T]) -> Topic[T]: ...
+    def topic[T](self, name: str, body_type: type[T]) -> Topic[T]: ...
     def topic(self, name: str, body_type: type[Any] | None = None) -> Topic[Any]:
         """Return a handle for a topic, without making a request. See `AsyncClient.queue` for `body_type`."""
         return Topic(self, name, body_type)
@@ -400,7 +397,7 @@ class Schedule:
         """The underlying `AsyncSchedule`."""
         return self._client.core.schedule(self.name)
 
-    def create(self, to: Queue[T] | Topic[T], body: T, **options: Unpack[ScheduleOptions]) -> Self:
+    def create[T](self, to: Queue[T] | Topic[T], body: T, **options: Unpack[ScheduleOptions]) -> Self:
         """Create or replace the schedule: `create(emails, "daily digest", cron="0 9 * * *")`."""
         LOOP.run(self.core.create(to.core, body, **options))
         return self
@@ -422,7 +419,7 @@ class Schedule:
         LOOP.run(self.core.delete())
 
 
-class Message(BaseMessage[T]):
+class Message[T](BaseMessage[T]):
     """A received message. `with message:` acks it if the block succeeds, and nacks it if the block raises.
 
     It behaves like `AsyncMessage`, except that losing the lease cannot interrupt the block, because Python cannot
@@ -505,6 +502,6 @@ class Transaction:
         """After the commit, what `Queue.send` would have returned for each message. Empty if nothing was committed."""
         return self.core.message_ids
 
-    def send(self, queue: Queue[S], body: S, **options: Unpack[Options]) -> None:
+    def send[S](self, queue: Queue[S], body: S, **options: Unpack[Options]) -> None:
         """Add a message, which is sent only if the transaction commits."""
         self.core.send(queue.core, body, **options)

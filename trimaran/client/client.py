@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from types import TracebackType
-from typing import Any, Self, TypeVar, overload
+from typing import Any, Self, overload
 from urllib.parse import quote
 from weakref import WeakValueDictionary
 
@@ -21,7 +21,6 @@ from trimaran.client.transport.settings import wants_stream
 
 preload_if_only_root_can_import()
 
-T = TypeVar("T")
 RETRY_TIMEOUT_S = 60.0
 
 
@@ -78,7 +77,7 @@ class AsyncClient(BaseClient):
     @overload
     def queue(self, name: str) -> AsyncQueue[Any]: ...
     @overload
-    def queue(self, name: str, body_type: type[T]) -> AsyncQueue[T]: ...
+    def queue[T](self, name: str, body_type: type[T]) -> AsyncQueue[T]: ...
     def queue(self, name: str, body_type: type[Any] | None = None) -> AsyncQueue[Any]:
         """Return a handle for a queue, without making a request: `client.queue("orders", Order)`.
 
@@ -96,7 +95,7 @@ class AsyncClient(BaseClient):
     @overload
     def topic(self, name: str) -> AsyncTopic[Any]: ...
     @overload
-    def topic(self, name: str, body_type: type[T]) -> AsyncTopic[T]: ...
+    def topic[T](self, name: str, body_type: type[T]) -> AsyncTopic[T]: ...
     def topic(self, name: str, body_type: type[Any] | None = None) -> AsyncTopic[Any]:
         """Return a handle for a topic, without making a request. See `queue` for `body_type`."""
         return AsyncTopic(self, name, body_type)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Collection, Mapping
-from typing import Any, TypeVar, is_typeddict
+from typing import Any, is_typeddict
 
 import msgspec
 
@@ -15,7 +15,6 @@ from trimaran.client.values.bulk import has_only_json_values
 from trimaran.client.values.changes import Change, declared_type, find_change, find_loss, is_identical
 from trimaran.common.media_types import CONTENT_TYPE, IMPLIED_TEXT, JSON, is_json_type
 
-T = TypeVar("T")
 _OBJECT_OR_ARRAY = re.compile(r"\s*[{\[]")
 _read_plain = msgspec.json.Decoder().decode
 _READ_BACK_CHARS_MAX = 2000

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Self, Unpack
 
 from trimaran.client.base_queue import Ack, BaseQueue
 from trimaran.client.errors import APIError, Conflict, DeadLetter, LeaseLost, NotFound, RetryLater, Unavailable
@@ -21,8 +21,6 @@ from trimaran.client.sent import message_ids
 from trimaran.client.tracebacks import format_traceback
 from trimaran.client.tracing import ProcessSpan, current_trace, is_configured
 
-T = TypeVar("T")
-S = TypeVar("S")
 REASON_BYTES_MAX = 1000
 """Longer failure reasons are truncated to this size."""
 NOTE_BYTES_MAX = 64 * 1024
@@ -96,7 +94,7 @@ class BaseMessage[T]:
         return f"<message {self.id}, attempt {self.attempt}>"
 
 
-class AsyncMessage(BaseMessage[T]):
+class AsyncMessage[T](BaseMessage[T]):
     """A received message. The client extends its lease until it is settled.
 
     `async with message:` acks the message if the block succeeds. If the block raises an exception, the message is
@@ -459,7 +457,7 @@ class AsyncTransaction:
         self.trace: dict[str, str] = {}
         """Internal: the trace headers for the commit, from the first send that ran in a span."""
 
-    def send(self, queue: BaseQueue[S], body: S, **options: Unpack[Options]) -> None:
+    def send[S](self, queue: BaseQueue[S], body: S, **options: Unpack[Options]) -> None:
         """Add a message, which is sent only if the transaction commits. Takes the options of `AsyncQueue.send`."""
         self.sends.append({"queue": queue.name, "messages": [queue.codec.message(body, options)]})
         self.trace = self.trace or current_trace()

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, TypeVar, Unpack
+from typing import Any, Final, Unpack
 
 from trimaran.client.codec import BodyCodec
 from trimaran.client.options import Options
 
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
-
-class Outgoing[T_co]:
+class Outgoing[T]:
     """A body with its own options, for `send_batch`.
 
         queue.send_batch([Outgoing(row, group=row["customer"], dedup_id=row["id"]) for row in rows])
@@ -22,8 +19,8 @@ class Outgoing[T_co]:
         **options: The options of `send`. They override those of the batch, and `attributes` do so name by name.
     """
 
-    def __init__(self, body: T_co, **options: Unpack[Options]) -> None:
-        self.body = body
+    def __init__(self, body: T, **options: Unpack[Options]) -> None:
+        self.body: Final = body  # A body that cannot be replaced makes the class covariant.
         self.options = options
 
     def __repr__(self) -> str:

@@ -7,7 +7,7 @@ import math
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Self, Unpack
 from urllib.parse import quote, urlencode
 
 from trimaran.client.base_client import BaseClient
@@ -36,7 +36,6 @@ from trimaran.client.subscription import WAIT_S, receive_params
 from trimaran.client.tracing import TRACE_ATTRIBUTES, current_trace, with_current_trace
 from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S, Request
 
-T = TypeVar("T")
 REDRIVE_POLL_S = 0.1
 SECRET_OVERLAP_S = 86_400.0
 PUSH_TRIAL_S = 15.0
@@ -48,7 +47,7 @@ def message_bytes(message: dict[str, Any]) -> int:
     return 100 + len(message["body"])
 
 
-class AsyncQueue(BaseQueue[T]):
+class AsyncQueue[T](BaseQueue[T]):
     """A handle for a queue, returned by `AsyncClient.queue`.
 
     All methods except `create` raise `NotFound` if the queue does not exist. Durations are seconds or `timedelta`.

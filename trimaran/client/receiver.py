@@ -7,14 +7,13 @@ import logging
 import time
 from collections import deque
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.errors import Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.subscription import Subscription
 
-T = TypeVar("T")
 SHORT_WORK_S = 0.05
 SHORT_WORK_STREAK = 16
 """After this many messages in a row that each took less than `SHORT_WORK_S`, an ack also asks for more messages."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any, Literal, Self, TypeVar, Unpack
+from typing import Any, Literal, Self, Unpack
 from urllib.parse import quote
 
 from trimaran.client.errors import NotFound
@@ -11,8 +11,6 @@ from trimaran.client.nodes import Nodes
 from trimaran.client.options import Duration, Options, milliseconds
 from trimaran.client.queues import AsyncQueue
 from trimaran.client.topics import AsyncTopic
-
-T = TypeVar("T")
 
 
 class ScheduleOptions(Options, total=False):
@@ -40,7 +38,7 @@ class AsyncSchedule:
         self.name = name
         self._path = f"/v1/schedules/{quote(name, safe='')}"
 
-    async def create(self, to: AsyncQueue[T] | AsyncTopic[T], body: T, **options: Unpack[ScheduleOptions]) -> Self:
+    async def create[T](self, to: AsyncQueue[T] | AsyncTopic[T], body: T, **options: Unpack[ScheduleOptions]) -> Self:
         """Create or replace the schedule: `create(emails, "daily digest", cron="0 9 * * *")`.
 
         A paused schedule stays paused.

@@ -8,7 +8,7 @@ import random
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.errors import Unavailable, Unencodable
@@ -20,7 +20,6 @@ from trimaran.client.options import Duration, milliseconds
 if TYPE_CHECKING:
     from trimaran.client.transport.stream import Stream
 
-T = TypeVar("T")
 WAIT_S = 20.0
 """The duration of a long poll."""
 POLL_BYTES_MAX = 512 * 1024

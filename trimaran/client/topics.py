@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from copy import deepcopy
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Self, Unpack
 from urllib.parse import quote
 
 from trimaran.client.base_client import BaseClient
@@ -16,8 +16,6 @@ from trimaran.client.queues import AsyncQueue
 from trimaran.client.sent import Published, read_published
 from trimaran.client.tracing import current_trace
 from trimaran.client.transport.attempts import Request
-
-T = TypeVar("T")
 
 
 class AsyncTopic[T]:

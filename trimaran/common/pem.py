@@ -26,12 +26,12 @@ def as_ascii(content: bytes) -> bytes:
 
 
 def accept_company_cas(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Make a TLS context verify certificates as curl does, on every version of Python. Returns the context.
+    """Make a TLS context verify certificates as curl does. Returns the context.
 
     Python's defaults have two requirements that many private company CAs do not meet. This function removes both:
 
-    - Before Python 3.13, the CA file must contain the root CA. An intermediate CA alone is not enough.
-    - From Python 3.13 on, certificates must have certain extensions, such as the key usage.
+    - A plain `SSLContext` needs the root CA in the CA file. An intermediate CA alone is not enough.
+    - A context from `create_default_context` needs certain extensions in certificates, such as the key usage.
 
     Trusting an intermediate CA does not make the context trust the root CA, or the root's other intermediate CAs.
     """

@@ -18,9 +18,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 def is_gevent_active() -> bool:
@@ -49,7 +47,7 @@ def start_thread(run: Callable[[], object], name: str) -> bool:
             unpatched("_thread", "start_new_thread")(run, ())
         else:
             threading.Thread(target=run, name=name, daemon=True).start()
-    except RuntimeError:  # Python 3.12 starts no threads in `atexit` functions.
+    except RuntimeError:  # The system has no thread to spare, or the interpreter is shutting down.
         return False
     return True
 

@@ -144,8 +144,8 @@ def _is_issued(directory: Path, node: str, authorities: list[x509.Certificate], 
         chain = _read(directory / NODE_CERT)
         return (
             len(trusted) == len(chain) == len(authorities)
-            and all(map(_has_signed, authorities, trusted))
-            and all(map(_has_signed, authorities, chain))
+            and all(map(_has_signed, authorities, trusted, strict=True))
+            and all(map(_has_signed, authorities, chain, strict=True))
             and (_common_name(chain[0]), chain[0].public_key()) == (node, key.public_key())
         )
     except OSError, ValueError, TypeError, UnsupportedAlgorithm, CertificateError:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from contextlib import suppress
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
@@ -18,8 +18,6 @@ from trimaran.tasks.status import observe
 from trimaran.tasks.task import Task
 from trimaran.tasks.workflows.jobs import parse_id
 
-T = TypeVar("T")
-H = TypeVar("H")
 POLL_MIN_S = 0.05
 POLL_MAX_S = 1.0
 RESPONSE_S = 2.0

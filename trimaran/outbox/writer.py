@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import Any, TypeVar, Unpack, cast, overload
+from typing import Any, Unpack, cast, overload
 from uuid import uuid4
 
 from trimaran.client.background import in_background
@@ -21,7 +21,6 @@ from trimaran.tasks.workflows.builder import Workflow
 from trimaran.tasks.workflows.ids import new_outbox_id
 from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob
 
-T = TypeVar("T")
 _CODEC: BodyCodec[Any] = BodyCodec(None)
 
 
@@ -89,7 +88,7 @@ class Writer(_Encoder, ABC):
         return row.uuid
 
     @overload
-    def enqueue(self, work: BoundTask[T]) -> OutboxJob[T, Job[T]]: ...
+    def enqueue[T](self, work: BoundTask[T]) -> OutboxJob[T, Job[T]]: ...
     @overload
     def enqueue(self, work: Workflow) -> OutboxJob[Any, WorkflowJob]: ...
     def enqueue(self, work: BoundTask[Any] | Workflow) -> OutboxJob[Any, Any]:
@@ -117,7 +116,7 @@ class AsyncWriter(_Encoder, ABC):
         return row.uuid
 
     @overload
-    async def enqueue(self, work: BoundTask[T]) -> AsyncOutboxJob[T, AsyncJob[T]]: ...
+    async def enqueue[T](self, work: BoundTask[T]) -> AsyncOutboxJob[T, AsyncJob[T]]: ...
     @overload
     async def enqueue(self, work: Workflow) -> AsyncOutboxJob[Any, AsyncWorkflowJob]: ...
     async def enqueue(self, work: BoundTask[Any] | Workflow) -> AsyncOutboxJob[Any, Any]:

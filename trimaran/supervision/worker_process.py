@@ -61,8 +61,8 @@ BLOCKED_S = 0.25
 SUSPECTS_MAX = 4
 """The most suspects that run at the same time, each in its own task process."""
 GC_THRESHOLD = 5000
-DEFAULT_GC_THRESHOLDS = (700, 2000)
-"""The defaults of different Python versions. Any other threshold was set by the application."""
+DEFAULT_GC_THRESHOLD = 2000
+"""Python's default. Any other threshold was set by the application."""
 log = logging.getLogger("trimaran")
 
 
@@ -316,7 +316,7 @@ def main(parent: Parent, options: WorkerOptions, journal: Journal, turn: Turn, i
 def _tune_garbage_collector() -> None:
     """Stop rescanning the imported modules, and let prefetched messages finish before a collection examines them."""
     gc.freeze()
-    if gc.get_threshold()[0] in DEFAULT_GC_THRESHOLDS:
+    if gc.get_threshold()[0] == DEFAULT_GC_THRESHOLD:
         gc.set_threshold(GC_THRESHOLD)
 
 

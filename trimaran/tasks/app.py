@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Protocol, overload
 from weakref import WeakKeyDictionary
 
 from trimaran.client.background import in_background
@@ -38,12 +38,6 @@ if TYPE_CHECKING:
     from sqlalchemy import URL, Engine
 
     from trimaran.outbox.database import Database
-
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
-W = TypeVar("W", bound=WorkerHook)
-F = TypeVar("F", bound=FailureHook)
 
 
 @dataclass
@@ -164,9 +158,9 @@ class App:
         return AsyncClient(self.urls, key=self.key, ca=self._ca)
 
     @overload
-    def task(self, function: Callable[P, Coroutine[Any, Any, T]], /) -> Task[P, Coroutine[Any, Any, T], T]: ...
+    def task[**P, T](self, function: Callable[P, Coroutine[Any, Any, T]], /) -> Task[P, Coroutine[Any, Any, T], T]: ...
     @overload
-    def task(self, function: Callable[P, T], /) -> Task[P, T, T]: ...
+    def task[**P, T](self, function: Callable[P, T], /) -> Task[P, T, T]: ...
     @overload
     def task(
         self,
@@ -266,7 +260,7 @@ class App:
             raise LookupError(f"task {body.task} is not registered on this worker")
         return task
 
-    def enqueue_batch(self, calls: Iterable[BoundTask[T]], *, idempotency_key: str | None = None) -> list[Job[T]]:
+    def enqueue_batch[T](self, calls: Iterable[BoundTask[T]], *, idempotency_key: str | None = None) -> list[Job[T]]:
         """Enqueue up to 1,000 calls atomically, and return their jobs in order.
 
             app.enqueue_batch(render.bind(video) for video in videos)
@@ -284,7 +278,7 @@ class App:
         places = in_background(send_batch(self, self.client.core, calls, idempotency_key))
         return [Job(call.task.enqueued(*place)) for call, place in zip(calls, places, strict=True)]
 
-    async def aenqueue_batch(
+    async def aenqueue_batch[T](
         self, calls: Iterable[BoundTask[T]], *, idempotency_key: str | None = None
     ) -> list[AsyncJob[T]]:
         """The asyncio version of `enqueue_batch`."""
@@ -321,7 +315,7 @@ class App:
         """Like `workflow`, but return an `AsyncWorkflowJob`."""
         return AsyncWorkflowJob(parse_id(self, workflow_id))
 
-    def on_start(self, hook: W) -> W:
+    def on_start[W: WorkerHook](self, hook: W) -> W:
         """Register a regular or `async` function that each worker calls before it runs its first task.
 
         If the function raises an exception, the worker stops without taking a job.
@@ -329,12 +323,12 @@ class App:
         self.start_hooks.append(hook)
         return hook
 
-    def on_stop(self, hook: W) -> W:
+    def on_stop[W: WorkerHook](self, hook: W) -> W:
         """Register a regular or `async` function that each worker calls at shutdown, after its last task."""
         self.stop_hooks.append(hook)
         return hook
 
-    def on_failure(self, hook: F) -> F:
+    def on_failure[F: FailureHook](self, hook: F) -> F:
         """Register a regular or `async` function that is called with a `Failure` when a job's last attempt fails."""
         self.failure_hooks.append(hook)
         return hook
@@ -366,8 +360,10 @@ class _Decorator(Protocol):
     """The decorator that `@app.task(...)` returns."""
 
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, T]], /) -> Task[P, Coroutine[Any, Any, T], T]: ...
+    def __call__[**P, T](
+        self, function: Callable[P, Coroutine[Any, Any, T]], /
+    ) -> Task[P, Coroutine[Any, Any, T], T]: ...
     @overload
-    def __call__(self, function: Callable[P, T], /) -> Task[P, T, T]: ...
+    def __call__[**P, T](self, function: Callable[P, T], /) -> Task[P, T, T]: ...
     def __call__(self, function: Any, /) -> Any:
         """Register the function as a task."""

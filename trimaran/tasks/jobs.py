@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from trimaran.client.background import in_background
 from trimaran.client.blocking import Client
@@ -18,8 +18,6 @@ from trimaran.tasks.deadlocks import check_wait
 from trimaran.tasks.ownership import stored_task
 from trimaran.tasks.signature import NoResult, Signature
 from trimaran.tasks.status import JobState, Status, observe, wait_until_ended
-
-T = TypeVar("T")
 
 
 class Clients(Protocol):

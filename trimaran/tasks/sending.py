@@ -6,7 +6,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import compress
-from typing import Any, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 from trimaran.client.base_client import BaseClient
 from trimaran.client.client import AsyncClient
@@ -21,7 +21,6 @@ from trimaran.tasks.signature import CallBody, write_body
 from trimaran.tasks.task import BoundTask, Task, TaskOptions
 from trimaran.tasks.unique import DEDUP_ID_BYTES_MAX, KEY_BYTES_MAX, check_key_is_free, has_unscoped_job, scoped
 
-T = TypeVar("T")
 BATCH_CALLS_MAX = 1000
 """The most messages that a transaction can send."""
 LOOKUPS_MAX = 16

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import copy
 from functools import update_wrapper
-from typing import Any, ParamSpec, Protocol, TypeVar, Unpack
+from typing import Any, Protocol, Unpack
 
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
@@ -14,11 +14,6 @@ from trimaran.tasks.jobs import AsyncJob, Clients, Job, JobRef
 from trimaran.tasks.retries import RetryPolicy
 from trimaran.tasks.signature import Signature
 from trimaran.tasks.values.codec import Previous
-
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
-
 
 PREVIOUS: Any = Previous()
 

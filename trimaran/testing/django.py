@@ -9,7 +9,7 @@ from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
 from threading import RLock
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
@@ -25,8 +25,6 @@ from trimaran.outbox.relay import Relay
 from trimaran.testing.cluster import IDLE_TIMEOUT_S, InMemoryCluster, TestClient
 
 __all__ = ["InMemoryTasks", "TasksTestMixin"]
-
-T = TypeVar("T")
 
 
 class InMemoryTasks:
@@ -142,7 +140,7 @@ class InMemoryTasks:
                     in_background(Relay(database, client.url).drain(queues))
                 client.run_until_idle(**options)
 
-    def _wait_for(self, function: Callable[[], T]) -> T:
+    def _wait_for[T](self, function: Callable[[], T]) -> T:
         """Call a function in another thread, and meanwhile serve `_in_test_thread`."""
         with ThreadPoolExecutor(1) as thread:
             waiting = thread.submit(function)

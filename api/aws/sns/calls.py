@@ -13,7 +13,7 @@ from trimaran.api.http.problem import quota_detail, upgrade_detail
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.topics import GetTopic, TopicInfo
 
@@ -112,7 +112,7 @@ def refused(refusal: Refused) -> AwsError:
     return invalid(f"the cluster rejected the request: {refusal.code}") if translate is None else translate(refusal)
 
 
-async def do(
+async def do[OutcomeT: Outcome](
     call: Call, operation: Returns[OutcomeT], block: bytes = b"", idempotency_key: IdempotencyKey | None = None
 ) -> OutcomeT:
     """Submit an operation. Raises `AwsError` if it is refused, and `ClusterError`."""

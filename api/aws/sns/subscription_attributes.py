@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 import msgspec
 
@@ -17,7 +16,6 @@ from trimaran.storage.operations.topics import ListSubscriptions, PutSubscriptio
 
 SCOPE_NAMES = {on: scope for scope, on in SCOPES.items()}
 _ATTRIBUTES, _BODY = SCOPES
-_Put = TypeVar("_Put", PutSubscription, PutHttpSubscription)
 
 
 def check_unchanged(existing: Mapping[str, str], given: Mapping[str, str]) -> None:
@@ -27,7 +25,7 @@ def check_unchanged(existing: Mapping[str, str], given: Mapping[str, str]) -> No
         raise invalid("Attributes Reason: Subscription already exists with different attributes")
 
 
-def with_attributes[Put: (PutSubscription, PutHttpSubscription)](put: _Put, attributes: dict[str, str]) -> _Put:
+def with_attributes[Put: (PutSubscription, PutHttpSubscription)](put: Put, attributes: dict[str, str]) -> Put:
     """Return the operation with validated attributes applied."""
     filter_ = attributes.get("FilterPolicy", put.filter)
     scope = attributes.get("FilterPolicyScope", SCOPE_NAMES[put.filter_on])

@@ -15,7 +15,7 @@ from trimaran.api.aws.shapes import sqs as shapes
 from trimaran.api.aws.sqs.queue_attributes import sends_dead_letters
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.queues import ListQueues
 from trimaran.storage.operations.redrive import (
     CancelRedrive,
@@ -85,7 +85,7 @@ async def list_message_move_tasks(call: Call, request: shapes.ListMessageMoveTas
     return shapes.MoveTasks(results=tasks[: request.max_results or 1])
 
 
-async def _do(call: Call, operation: Returns[OutcomeT], parameter: str) -> OutcomeT:
+async def _do[OutcomeT: Outcome](call: Call, operation: Returns[OutcomeT], parameter: str) -> OutcomeT:
     """Submit an operation. If its queue does not exist, the error names `parameter`. Raises `AwsError`."""
     try:
         return (await call.do(operation)).outcome

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Mapping
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 from aiohttp import web
@@ -23,7 +23,6 @@ from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.rights import Right
 
 DIGEST_TIMEOUT_MS_MAX = 3_600_000
-_T = TypeVar("_T")
 
 
 class ShardFailure(msgspec.Struct):
@@ -84,10 +83,10 @@ async def start_scrub(request: web.Request) -> web.Response:
     return respond(request, ScrubStartedOut(asked_ms, shards or UNSET, failures or UNSET), 202)
 
 
-async def _by_shard[T](requests: Mapping[int, Awaitable[_T]]) -> tuple[dict[int, _T], list[ShardFailure]]:
+async def _by_shard[T](requests: Mapping[int, Awaitable[T]]) -> tuple[dict[int, T], list[ShardFailure]]:
     """Await one request per shard. The outage of one shard does not keep the others from doing their part."""
 
-    async def attempt(shard: int) -> _T | ShardFailure:
+    async def attempt(shard: int) -> T | ShardFailure:
         try:
             return await requests[shard]
         except ClusterError as error:

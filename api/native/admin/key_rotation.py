@@ -32,7 +32,7 @@ from trimaran.storage.base.seal_file import id_of
 from trimaran.storage.operations.access_keys import ListAccessKeys
 from trimaran.storage.operations.aws import ListSigningKeys
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption, ResealPushTarget, ResealSecret
 from trimaran.storage.operations.push.queries import ListPushTargets
 from trimaran.storage.operations.refusals import Refused
@@ -148,7 +148,7 @@ class KeyRotation:
                 found.append(ResealPushTarget(queue, old, new))
         return found
 
-    async def _submit(self, operation: Returns[OutcomeT]) -> OutcomeT:
+    async def _submit[OutcomeT: Outcome](self, operation: Returns[OutcomeT]) -> OutcomeT:
         outcome = (await self._router.submit(operation, timeout_ms=self._timeout_ms)).outcome
         if isinstance(outcome, Refused):
             raise ClusterError("not_done", f"the cluster refused a step of the key rotation: {outcome.code}")

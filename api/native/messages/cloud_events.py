@@ -12,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 from urllib.parse import unquote
 
 import msgspec
@@ -37,7 +37,6 @@ _DATA = ("data", "data_base64")
 _JSON = re.compile(r"(.*[/+])json", re.ASCII)
 _TEXT = re.compile(r"text/.*|(.*[/+])(json|xml)|application/(javascript|x-www-form-urlencoded)", re.ASCII)
 
-_T = TypeVar("_T")
 _Text = Annotated[str, describe(minLength=1)]
 
 
@@ -91,7 +90,7 @@ def structured(data: bytes, form: str) -> list[MessageIn | PackedMessageIn]:
     return [_structured(bytes(event), _PLACE.format(position=at)) for at, event in enumerate(events)]
 
 
-def _decoded[T](data: bytes, kind: type[_T], place: str) -> _T:
+def _decoded[T](data: bytes, kind: type[T], place: str) -> T:
     try:
         return msgspec.json.decode(json_in_utf8(data), type=kind)
     except RecursionError:

@@ -35,7 +35,7 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, OPERATION_BYTES_MAX
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.messages import Browse
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive
@@ -98,7 +98,9 @@ class SimpleAcked(msgspec.Struct):
     status: Literal["acked", "stale", "invalid"]
 
 
-async def _on_default(request: web.Request, operation: Returns[OutcomeT], block: bytes = b"") -> Reply[OutcomeT]:
+async def _on_default[OutcomeT: Outcome](
+    request: web.Request, operation: Returns[OutcomeT], block: bytes = b""
+) -> Reply[OutcomeT]:
     try:
         return await submit(request, operation, block)
     except Problem as problem:

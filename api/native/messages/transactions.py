@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Annotated, NamedTuple, TypeVar
+from typing import Annotated, NamedTuple
 
 import msgspec
 from aiohttp import web
@@ -94,9 +94,8 @@ class PackedSendsIn(RequestBody):
     messages: Batch[PackedMessageIn]
 
 
-_S = TypeVar("_S")
 _STEPS = f"At most {TRANSACTION_STEPS_MAX} steps with {TRANSACTION_MESSAGES_MAX} receipts and messages in total."
-_Steps = Annotated[list[_S], msgspec.Meta(max_length=TRANSACTION_STEPS_MAX, description=_STEPS)]
+type _Steps[S] = Annotated[list[S], msgspec.Meta(max_length=TRANSACTION_STEPS_MAX, description=_STEPS)]
 
 
 class _SettleSteps(RequestBody):

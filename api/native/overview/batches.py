@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
 from itertools import islice
-from typing import TypeVar
 
 from trimaran.cluster.runtime.time_slices import time_slice
 
 BATCH_ITEMS = 200
 """The number of queues or page fragments per batch: about 0.5 ms of work."""
-_T = TypeVar("_T")
 
 
-async def in_batches[T](items: Iterable[_T]) -> AsyncIterator[list[_T]]:
+async def in_batches[T](items: Iterable[T]) -> AsyncIterator[list[T]]:
     """Yield the items in batches, and let the event loop run between them."""
     rest = iter(items)
     while batch := list(islice(rest, BATCH_ITEMS)):

@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from itertools import pairwise
 from pathlib import Path
-from typing import Literal, TypeVar
+from typing import Literal
 
 import msgspec
 
@@ -87,7 +87,6 @@ SELECT json_group_object(CAST(series AS TEXT), json_array(came * 1000.0 / :ms, w
 )
 """
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
-_T = TypeVar("_T")
 
 Direction = Literal["came", "went"]
 Measured = tuple[int, int, int, int]
@@ -193,7 +192,7 @@ class FlowHistory:
         """Stop the worker thread."""
         self._thread.shutdown(wait=False, cancel_futures=True)
 
-    async def _in_thread(self, work: Callable[[sqlite3.Connection], _T], timeout_s: float | None) -> _T:
+    async def _in_thread[T](self, work: Callable[[sqlite3.Connection], T], timeout_s: float | None) -> T:
         try:
             async with asyncio.timeout(timeout_s):
                 return await asyncio.wrap_future(self._thread.submit(self._in_transaction, work))
@@ -201,7 +200,7 @@ class FlowHistory:
             cause = (error.strerror or "the disk is slow") if isinstance(error, OSError) else str(error)
             raise ClusterError("not_done", f"this node's chart history is unavailable: {cause}") from error
 
-    def _in_transaction(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
+    def _in_transaction[T](self, work: Callable[[sqlite3.Connection], T]) -> T:
         """Run `work` in a transaction. The file is reopened each time, as another gateway or an operator may delete
         it.
         """

@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property, partial
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from aiohttp import web
 
@@ -19,7 +19,7 @@ from trimaran.api.native.overview.flow_history import series_of
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.queues import ListQueues, QueueInfo
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.roles import admits
@@ -43,7 +43,6 @@ TABLES_MAX = 16
 BUSIEST = 5
 """The number of queues in `Queues.busiest`."""
 STATES: Final = ("ready", "leased", "delayed", "dead")
-_T = TypeVar("_T")
 
 
 class Queues:
@@ -130,14 +129,14 @@ class Cached[T]:
     The value is reused for `REUSE_FACTOR` times as long as reading it took, counting at most `read_s_max`.
     """
 
-    def __init__(self, initial: _T, read_s_max: float = READ_S_MAX) -> None:
+    def __init__(self, initial: T, read_s_max: float = READ_S_MAX) -> None:
         self._value = initial
         self._read_s_max = read_s_max
         self._read_s = -math.inf
         self._took_s = 0.0
         self._reading: asyncio.Task[None] | None = None
 
-    async def get(self, read: Callable[[], Awaitable[_T]]) -> _T:
+    async def get(self, read: Callable[[], Awaitable[T]]) -> T:
         """Return the value, and refresh it with `read` if that is due. Raises the errors of `read`."""
         age_s = time.monotonic() - self._read_s
         if age_s >= REUSE_FACTOR * self._took_s:
@@ -151,17 +150,17 @@ class Cached[T]:
         return self._value
 
     @property
-    def latest(self) -> _T:
+    def latest(self) -> T:
         """The last value that was read, however old it is."""
         return self._value
 
-    def put(self, value: _T) -> None:
+    def put(self, value: T) -> None:
         """Store a value that was just read elsewhere, and keep it for the longest possible time."""
         self._value = value
         self._read_s = time.monotonic()
         self._took_s = self._read_s_max
 
-    async def _refresh(self, read: Callable[[], Awaitable[_T]]) -> None:
+    async def _refresh(self, read: Callable[[], Awaitable[T]]) -> None:
         began_s = time.monotonic()
         self._value = await read()
         self._read_s = time.monotonic()
@@ -173,7 +172,7 @@ class Cached[T]:
             task.exception()  # mark the error as retrieved; only callers that wait for the read receive it
 
 
-async def read_local(request: web.Request, query: Returns[OutcomeT]) -> OutcomeT:
+async def read_local[OutcomeT: Outcome](request: web.Request, query: Returns[OutcomeT]) -> OutcomeT:
     """Run a query that this node's replica refuses only when it is damaged. Raises `ClusterError` in that case."""
     found = (await continue_local_read(request, query)).outcome
     if isinstance(found, Refused):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec.structs import astuple, replace
 
@@ -35,7 +35,6 @@ from trimaran.storage.operations.topics import ListTopics, TopicList
 from trimaran.storage.placement import Routes
 from trimaran.storage.records import Usage
 
-_T = TypeVar("_T")
 _Paged = ListQueues | ListTopics | ListSchedules | ListPushTargets | ListOwners
 
 _PAGES: dict[type, tuple[Callable[[list[Any]], Outcome], Callable[[Any], str]]] = {
@@ -70,7 +69,7 @@ class RefusedError(Exception):
         self.refusal = refusal
 
 
-async def all_of[T](awaitables: Iterable[Awaitable[_T]]) -> list[_T]:
+async def all_of[T](awaitables: Iterable[Awaitable[T]]) -> list[T]:
     """Like `asyncio.gather`, but cancel the others at the first error."""
     tasks = [asyncio.ensure_future(each) for each in awaitables]
     try:

@@ -9,13 +9,12 @@ from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.client.rules.clock import SteppedLoop
 from tests.client.rules.connections import BlockingSocket, Call, Connection, Transport, http_response
 from trimaran import AsyncClient, Client
 
-T = TypeVar("T")
 Sender = Callable[..., Callable[..., int]]
 NODES = "abc"
 URLS = {node: f"http://127.0.0.1:{port}" for port, node in enumerate(NODES, 1)}
@@ -113,7 +112,7 @@ class Cluster:
     def now_s(self) -> float:
         return round(self.loop.elapsed_s, 3)
 
-    def run(self, work: Awaitable[T]) -> T:
+    def run[T](self, work: Awaitable[T]) -> T:
         future = asyncio.ensure_future(work, loop=self.loop)
         while True:
             try:
@@ -123,7 +122,7 @@ class Cluster:
                 if future.done() or "stopped before" not in str(error):
                     raise
 
-    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def start[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Create a task, which runs with the next `run` or `advance`."""
         return self.loop.create_task(work)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping
-from typing import TypeVar
 
 from tests.simulation.null_host import NullHost
 from trimaran.cluster.raft.engine import Engine
@@ -14,8 +13,6 @@ from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, Messag
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations.entry import ENTRY_KIND
-
-M = TypeVar("M")
 
 
 def payload(text: str) -> bytes:
@@ -100,7 +97,7 @@ class EngineHarness(NullHost):
     def wait(self, seconds: float) -> None:
         self.now_s += seconds
 
-    def got(self, kind: type[M], node: str | None = None) -> list[M]:
+    def got[M](self, kind: type[M], node: str | None = None) -> list[M]:
         """Return the messages of one type that the last tick sent."""
         return [m for to, m in self.sent if isinstance(m, kind) and node in (None, to)]
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from math import inf
-from typing import TypeVar
 
 from tests.simulation.machines import BrokenError
 from tests.simulation.shards.faults import crash
@@ -15,7 +14,6 @@ from tests.simulation.shards.world import NodeProcess
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 
-T = TypeVar("T")
 SUCCEEDS = "the procedure succeeds"
 
 
@@ -50,7 +48,7 @@ class Operator(Run):
         for node in nodes:
             del self.world.down_until_s[node]
 
-    async def request(self, work: Callable[[ShardRouter], Awaitable[T]], via: str = "n1") -> T:
+    async def request[T](self, work: Callable[[ShardRouter], Awaitable[T]], via: str = "n1") -> T:
         """Run `work` in a gateway, and repeat it while the cluster is unavailable."""
         deadline_s = self.world.now_s + 30.0
         while True:

@@ -10,7 +10,7 @@ import asyncio
 import random
 import signal
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.simulation.disk import Disk
 from tests.simulation.event_loop import Killed, Process, Scheduler
@@ -34,7 +34,6 @@ from trimaran.cluster.runtime.process import exit_on_unhandled_error, forever
 from trimaran.cluster.shards.controller import Controller
 from trimaran.cluster.shards.upkeep import Upkeep
 
-T = TypeVar("T")
 PEERS = {name: f"{name}:7000" for name in NODES}
 DELAY_S = (0.0002, 0.002)
 COMMIT_S = (0.0005, 0.003)
@@ -211,7 +210,7 @@ class World:
         task.add_done_callback(on_done)
         return task
 
-    async def through(self, node: str, work: Callable[[ShardRouter], Awaitable[T]]) -> T:
+    async def through[T](self, node: str, work: Callable[[ShardRouter], Awaitable[T]]) -> T:
         """Run `work` in the gateway of `node`. Raises `BrokenError`, and any `ClusterError` of `work`."""
         await self.outside.rest(self.rng.uniform(*HOP_S))
         gateway = self.processes.get(f"{node} gateway")

@@ -119,7 +119,7 @@ def test_migrated_state_equals_a_replay_of_the_same_log(tmp_path: Path, first_in
 def is_older(record: Any, wanted: Any) -> bool:
     """Whether a record differs only by lacking newer fields, which have defaults."""
     if isinstance(record, list) and isinstance(wanted, list):
-        return len(record) <= len(wanted) and all(map(is_older, record, wanted))
+        return len(record) <= len(wanted) and all(map(is_older, record, wanted, strict=False))
     if isinstance(record, bytes) and isinstance(wanted, bytes) and record != wanted:  # a stored outcome
         return is_older(msgspec.msgpack.decode(record), msgspec.msgpack.decode(wanted))
     return bool(record == wanted)

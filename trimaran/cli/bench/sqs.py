@@ -63,17 +63,14 @@ def sqs(
     queue = f"bench-{secrets.token_hex(4)}"
     if moto and shutil.which("moto_server") is None:
         raise UsageError("moto_server is not on the path: pipx install 'moto[server]'")
-    failure = None
     try:
         with _moto(wanted=moto) as moto_url:
             figures = _run(client.urls, moto_url, queue, messages, rounds, connections, body_bytes, quiet=json)
     except* (BenchError, OSError, TimeoutError) as errors:
-        failure = errors.exceptions[0]  # Python 3.11.2 would wrap an error that is raised here in another group
+        raise CommandError(str(errors.exceptions[0])) from None
     finally:
         client.close()
         client.request("DELETE", path_of("queue", queue))
-    if failure is not None:
-        raise CommandError(str(failure))
     return Result({"figures": msgspec.to_builtins(figures)}, lambda: _show(figures, connections, body_bytes))
 
 

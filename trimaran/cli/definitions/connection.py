@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor, as_completed
-from typing import TypeVar
 
 import msgspec
 
@@ -17,8 +16,6 @@ REQUESTS_IN_FLIGHT = 32
 RETRY_TIMEOUT_S = 30.0
 PROGRESS_INTERVAL_S = 2.0
 _encode = msgspec.json.Encoder(decimal_format="number").encode
-_T = TypeVar("_T")
-_R = TypeVar("_R")
 
 
 class RetryingClient(Client):
@@ -50,7 +47,7 @@ class Progress:
         self._reported_s = time.monotonic()
         self.done = 0
 
-    def run(self, function: Callable[[_T], _R], items: Collection[_T]) -> list[_R]:
+    def run[T, R](self, function: Callable[[T], R], items: Collection[T]) -> list[R]:
         """Return the results in order. After an exception, calls that have begun are finished and counted."""
         pool = ThreadPoolExecutor(REQUESTS_IN_FLIGHT)
         futures = []

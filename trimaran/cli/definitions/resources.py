@@ -138,7 +138,7 @@ def is_same(one: object, other: object) -> bool:
     if isinstance(one, dict) and isinstance(other, dict):
         return one.keys() == other.keys() and all(is_same(one[name], other[name]) for name in one)
     if isinstance(one, list) and isinstance(other, list):
-        return len(one) == len(other) and all(map(is_same, one, other))
+        return len(one) == len(other) and all(map(is_same, one, other, strict=True))
     one = _as_decoded(one)
     other = _as_decoded(other)
     if {type(one), type(other)} == {Decimal, float}:

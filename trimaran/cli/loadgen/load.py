@@ -219,17 +219,14 @@ class Bench:
                 await asyncio.sleep(0.2)
 
         reporter = asyncio.create_task(report())
-        failure = None
         try:
             async with asyncio.TaskGroup() as group:
                 for worker in workers(run):
                     group.create_task(worker)
         except* BenchError as errors:
-            failure = errors.exceptions[0]  # Python 3.11.2 would wrap an error that is raised here in another group
+            raise errors.exceptions[0] from None
         finally:
             reporter.cancel()
-        if failure is not None:
-            raise failure
         self._progress(name, run.completed, len(numbers))
         seconds = run.progress_s - began_s
         return LoadResult(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Protocol, cast, overload
 from urllib.parse import quote, unquote
 
 from trimaran.cli.terminal.ca import ca_file, tls_context
@@ -25,7 +25,6 @@ RESPONSE_TIMEOUT_S = 30.0
 """Response timeout, in addition to a request's own wait. It is longer than a node holds any request."""
 RETRY_TIMEOUT_S = 30.0
 """How long a command that runs for long retries a request, to outlast a restart or a request quota."""
-_R = TypeVar("_R")
 
 
 class Unavailable(CommandError):
@@ -155,16 +154,16 @@ class Client:
     ) -> object: ...
 
     @overload
-    def request(
+    def request[R](
         self,
         method: str,
         path: str,
         content: Any = None,
         *,
-        returns: type[_R],
+        returns: type[R],
         only_new: bool = False,
         yes: bool = False,
-    ) -> _R: ...
+    ) -> R: ...
 
     def request(
         self,
@@ -204,12 +203,12 @@ class Client:
         """The connections, for a part of the Python client that a command passes to `run`."""
         return self._nodes
 
-    def run(self, reads: Coroutine[Any, Any, _R], path: str) -> _R:
+    def run[R](self, reads: Coroutine[Any, Any, R], path: str) -> R:
         """Run a coroutine that reads the resource `path` through `nodes`. Raises `Refused` and `Unavailable`."""
         with self._command_errors(path, "GET", None):
             return in_background(reads)
 
-    def post_single(self, path: str, content: Any, *, returns: type[_R]) -> _R:
+    def post_single[R](self, path: str, content: Any, *, returns: type[R]) -> R:
         """Send a POST request, if possible over a plain socket, which saves the time that importing aiohttp takes.
 
         Use this method only in a command that makes a single request, and never for a long poll. Raises `Refused` and
@@ -221,20 +220,20 @@ class Client:
             request = self._nodes.prepare("POST", path, content, response_timeout_s=RESPONSE_TIMEOUT_S)
             # A URL with a segment such as `/..` must be normalized, which only the aiohttp transport does.
             if "/." not in self.urls[0] + path and connection.open(self.urls[0]):
-                return cast(_R, self._nodes.perform_blocking(request, connection))
-            return cast(_R, in_background(self._nodes.perform(request)).document)
+                return cast(R, self._nodes.perform_blocking(request, connection))
+            return cast(R, in_background(self._nodes.perform(request)).document)
 
-    def post_repeatably(self, path: str, content: Any, idempotency_key: str, *, returns: type[_R]) -> _R:
+    def post_repeatably[R](self, path: str, content: Any, idempotency_key: str, *, returns: type[R]) -> R:
         """Send a POST request under the caller's idempotency key. Raises `Refused` and `Unavailable`."""
         with self._command_errors(path, "POST", content):
             request = self._nodes.request(
                 "POST", path, content, idempotency_key=idempotency_key, response_timeout_s=RESPONSE_TIMEOUT_S
             )
-            return cast(_R, in_background(request).document)
+            return cast(R, in_background(request).document)
 
-    def pages(self, path: str, key: str, *, returns: type[_R]) -> list[_R]:
+    def pages[R](self, path: str, key: str, *, returns: type[R]) -> list[R]:
         """Fetch all pages of a list, whose entries have the type `returns`. `key` is the field that names an entry."""
-        found: list[_R] = []
+        found: list[R] = []
         after = ""
         collection = path.rpartition("/")[2].replace("-", "_")
         while page := self.request("GET", f"{path}?after={quote(after, safe='')}", returns=dict)[collection]:

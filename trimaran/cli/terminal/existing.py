@@ -5,16 +5,14 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Collection
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any
 
 from trimaran.cli.terminal.client import Client, Refused
 from trimaran.cli.terminal.output import CommandError, Exit, printable
 from trimaran.cli.terminal.runner import Result, runner
 
-_R = TypeVar("_R")
 
-
-def find[R](client: Client, path: str, *, returns: type[_R]) -> _R | None:
+def find[R](client: Client, path: str, *, returns: type[R]) -> R | None:
     """Return the resource at `path`, or None if it does not exist. Raises `CommandError`."""
     try:
         return client.request("GET", path, returns=returns)

@@ -6,7 +6,7 @@ import json
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from cyclopts import Parameter, validators
 
@@ -18,10 +18,9 @@ Max = Annotated[
 ]
 ROWS_MAX = 1000
 """The rows of one table. A longer listing is printed as several tables."""
-_T = TypeVar("_T")
 
 
-def up_to[T](items: Iterable[_T], count: int | None, advice: Callable[[_T], str]) -> Iterator[_T]:
+def up_to[T](items: Iterable[T], count: int | None, advice: Callable[[T], str]) -> Iterator[T]:
     """Yield `count` items, or all. If more exist, say so on standard error, with the advice for the last item."""
     remaining = iter(items)
     last = None
@@ -31,7 +30,7 @@ def up_to[T](items: Iterable[_T], count: int | None, advice: Callable[[_T], str]
         print_stderr(f"There are more: {advice(last)}.")
 
 
-def print_tables[T](items: Iterable[_T], print_rows: Callable[[list[_T]], None]) -> int:
+def print_tables[T](items: Iterable[T], print_rows: Callable[[list[T]], None]) -> int:
     """Call `print_rows` for each `ROWS_MAX` items, and return the number of items."""
     remaining = iter(items)
     count = 0

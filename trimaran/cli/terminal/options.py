@@ -1,15 +1,13 @@
 """The options that many commands take."""
 
 from collections.abc import Iterable, Sequence
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from cyclopts import Parameter, Token
 
 from trimaran.cli.terminal import DEFAULT_URL as DEFAULT_URL
 from trimaran.cli.terminal.output import UsageError, printable
 from trimaran.common.durations import format_duration, parse_duration_ms
-
-T = TypeVar("T")
 
 Url = Annotated[
     str,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 from trimaran.cli.terminal.client import Client, Unavailable
 from trimaran.cli.terminal.output import print_stderr, printable
@@ -17,7 +17,6 @@ REMINDER_S = 30.0
 """Interval at which an unchanged state, such as an outage, is printed again."""
 OUTAGE_S = 300.0
 """How long the nodes may fail to respond before a command gives up. That allows a reboot."""
-_R = TypeVar("_R")
 
 
 class Poller:
@@ -44,9 +43,9 @@ class Poller:
         """Whether the timeout has passed. The caller checks this, because it knows what is unfinished."""
         return self.elapsed_s > self._timeout_s
 
-    def responses(
-        self, method: str, path: str, *content: Any, returns: type[_R], is_abandoned: Callable[[], bool] = lambda: False
-    ) -> Iterator[_R]:
+    def responses[R](
+        self, method: str, path: str, *content: Any, returns: type[R], is_abandoned: Callable[[], bool] = lambda: False
+    ) -> Iterator[R]:
         """Repeat a request until `is_abandoned`, and yield each response. Raises `Refused` and `Unavailable`."""
         outage_began_s = inf
         outage_reported_s = -inf

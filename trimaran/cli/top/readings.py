@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from math import inf
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from trimaran.api.responses import ProblemsOut, QueueOut, QueuesOut, Status
@@ -20,7 +20,6 @@ PAUSE_FACTOR = 10
 """The pause between listings of the queues, as a multiple of the time that a listing took. This limits the load on the
 node.
 """
-_R = TypeVar("_R")
 
 
 class Row(NamedTuple):
@@ -105,8 +104,8 @@ class Readings:
         # Exclude the slowest page, which may have waited for a hung node.
         self._due_s = began_s + PAUSE_FACTOR * (sum(pages_s) - max(pages_s))
 
-    def _request(self, path: str, returns: type[_R]) -> _R:
-        response: _R = self._get(path)
+    def _request[R](self, path: str, returns: type[R]) -> R:
+        response: R = self._get(path)
         self._responded_s = self._monotonic()
         return response
 

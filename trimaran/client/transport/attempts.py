@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from urllib.parse import urlsplit
 
 import msgspec
@@ -16,7 +16,6 @@ import msgspec
 from trimaran.client.errors import APIError, api_error, without_password
 from trimaran.common.pem import certificate_remedy
 
-T_co = TypeVar("T_co", covariant=True)
 CONNECT_TIMEOUT_S = 2.0
 """A node that does not accept a connection within this time is treated as down."""
 RESPONSE_TIMEOUT_S = 15.0
@@ -54,13 +53,13 @@ class Request:
     """
 
 
-class Transport(Protocol[T_co]):
+class Transport[T](Protocol):
     """Sends one request to one node.
 
     A transport never retries. The class `Nodes` makes the retries, and chooses the node and the access key.
     """
 
-    def send(self, url: str, request: Request) -> T_co:
+    def send(self, url: str, request: Request) -> T:
         """Return the decoded response, or an awaitable of it. Raises `RetryableError` and `APIError`."""
 
 

@@ -81,7 +81,7 @@ def is_identical(sent: Any, received: Any) -> bool:
             return is_identical([*sent, *sent.values()], [*received, *received.values()])
         if len(sent) != len(received):
             return False
-        return _are_identical_records(sent, received) or all(map(is_identical, sent, received))
+        return _are_identical_records(sent, received) or all(map(is_identical, sent, received, strict=False))
     if (names := field_names(kind)) is None:
         return False
     if hasattr(sent, "__dict__") and len(vars(sent)) == len(names):

@@ -5,7 +5,6 @@ Futures, task groups and tasks themselves put exceptions into reference cycles, 
 
 from __future__ import annotations
 
-import gc
 from contextlib import suppress
 from traceback import walk_tb
 
@@ -23,9 +22,5 @@ def clear_frames(error: BaseException) -> None:
         if isinstance(each, BaseExceptionGroup):
             pending += each.exceptions
         for frame, _ in walk_tb(each.__traceback__):
-            # Before Python 3.13, clearing a suspended frame closes its coroutine. So clear only finished frames, which
-            # are the ones that the garbage collector tracks.
-            if gc.is_tracked(frame):
-                with suppress(RuntimeError):
-                    frame.clear()
-                frame.f_locals  # noqa: B018 - This empties the snapshot that an error reporter's access has left.
+            with suppress(RuntimeError):  # The frame is running or suspended.
+                frame.clear()
