@@ -12,6 +12,8 @@ from trimaran.cli.terminal.output import UsageError, json_option
 pytestmark = pytest.mark.slow
 
 LIMIT = "at most 8 levels deep"
+BOTTOMLESS = "[" * 400_000 + "]" * 400_000
+"""Only the size of the stack limits a decoder. One that skips a value gets through about 170,000 levels in 8 MiB."""
 
 
 def nested(depth):
@@ -33,14 +35,19 @@ async def test_deep_value_in_the_decoder_process_is_refused_as_too_deep(node):
         response = await ask(node, "POST", "/v1/queues/jobs/messages", body)
         assert response.status == 400
         assert "not JSON" not in response["detail"]
-    event = f'{{"specversion":"1.0","data":{nested(100_000)}}}'.encode()
+    event = f'{{"specversion":"1.0","data":{BOTTOMLESS}}}'.encode()
     response = await ask(node, "POST", "/v1/queues/jobs/messages", event, form="application/cloudevents+json")
     assert "nested too deeply" in response["detail"]
 
 
 @pytest.mark.parametrize("depth", [10_000, 100_000])
-async def test_deep_sqs_request_is_refused_as_too_deep(node, depth):
+async def test_deep_unknown_member_of_an_sqs_request_is_ignored(node, depth):
     body = f'{{"Unknown":{nested(depth)}}}'.encode()
+    assert (await ask(node, "POST", "/", body, X_Amz_Target="AmazonSQS.ListQueues")).status == 200
+
+
+async def test_deep_sqs_request_is_refused_as_too_deep(node):
+    body = f'{{"Unknown":{BOTTOMLESS}}}'.encode()
     response = await ask(node, "POST", "/", body, X_Amz_Target="AmazonSQS.ListQueues")
     assert (response.status, LIMIT.encode() in response.document) == (400, True)
 

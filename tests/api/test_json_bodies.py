@@ -170,7 +170,7 @@ async def test_json_body_is_labelled_and_keeps_its_label_when_the_attributes_are
         (b'{"body_json": [1], "body\\u005fjson": [2]}', "'body_json' occurs twice"),
         (b'{"body_json": {"a": 1}, "attributes": {"b": 1, "b": 2}}', "'b' occurs twice"),
         (b'{"messages": [{"body_json": {"a": 1}}, {"body_json": [], "key": "a", "key": "b"}]}', "'key' occurs twice"),
-        pytest.param(b'{"body_json": %s}' % (b'{"a":[' * 20_000 + b"]}" * 20_000), "deep", id="too deep"),
+        pytest.param(b'{"body_json": %s}' % (b'{"a":[' * 125_000 + b"]}" * 125_000), "deep", id="too deep"),
         (b'{"body_json": 1, "messages": [{"body": "x"}]}', "the fields of a single message"),
         (b'{"body_json": "\xff"}', "utf-8"),
     ],

@@ -87,7 +87,8 @@ def signed(
     unsigned = AWSRequest("POST", f"http://localhost{start.split()[1]}", data=body)
     stamp = unsigned.context["timestamp"] = at.strftime("%Y%m%dT%H%M%SZ")
     for name, _, value in (line.partition(":") for line in (*lines, f"X-Amz-Date: {stamp}")):
-        if not name.lower().startswith(("content-length", "amz-sdk-")):
+        is_valid = re.fullmatch("[!-~]+", name)  # botocore cannot sign any other name
+        if is_valid and not name.lower().startswith(("content-length", "amz-sdk-")):
             unsigned.headers.add_header(name, value.strip())
     signer = SigV4Auth(Credentials(key, secret), service or ("sqs" if b"AmazonSQS" in head else "trimaran"), region)
     signature = signer.signature(signer.string_to_sign(unsigned, signer.canonical_request(unsigned)), unsigned)

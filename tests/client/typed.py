@@ -30,6 +30,8 @@ def blocking(client: Client) -> None:
     orders.send_batch(["sloop"])  # type: ignore[list-item]
     orders.send_batch([Outgoing(Order("sloop"), group="ann"), Order("raft")], priority=9)
     orders.send_batch([Outgoing("sloop")])  # type: ignore[arg-type]
+    outgoing = Outgoing(Order("sloop"))
+    _covariant: Outgoing[object] = outgoing
     Outgoing(Order("sloop"), grup="ann")  # type: ignore[call-arg]
     assert_type(orders.wait_until_done(60, on_progress=print).dead, int)
     for message in orders.receive():

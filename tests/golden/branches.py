@@ -67,5 +67,7 @@ def forced(branch: Branch) -> Iterator[None]:
 def _code_at(outer: CodeType, line: int) -> CodeType:
     """The function or method that contains a line."""
     inner = [each for each in outer.co_consts if isinstance(each, CodeType) and each.co_firstlineno <= line]
-    code = max(inner, key=lambda each: each.co_firstlineno)
-    return code if code.co_flags & inspect.CO_NEWLOCALS else _code_at(code, line)
+    # A function's annotations and the bounds of its type parameters have code objects too, which come before its own.
+    code = max(reversed(inner), key=lambda each: (each.co_name != "__annotate__", each.co_firstlineno))
+    is_function = code.co_flags & inspect.CO_NEWLOCALS and not code.co_name.startswith("<generic parameters")
+    return code if is_function else _code_at(code, line)

@@ -200,6 +200,8 @@ ODD_VALUES = {
     "long text": b'"%b"' % (b"x" * (MIB - 100)),
     "many objects": b"[%b]" % b",".join([b'{"n":1}'] * (MIB // 9)),
     "deep": b"[" * 600 + b"]" * 600,
+    "deeper than Python's recursion limit": b"[" * 3000 + b"]" * 3000,
+    "deep objects": b'{"a":' * 3000 + b"1" + b"}" * 3000,
     "invalid UTF-8": b'"\xff"',
     "half a surrogate pair": b'"\\ud800"',
     "control character": b'"\x01"',
