@@ -142,7 +142,7 @@ async def test_transaction_file_keeps_its_numbers(node, trimaran):
     ("data", "cause"),
     [
         (steps("NaN"), "line 2, column 1: JSON has no NaN"),
-        (steps("[" * 50_000 + "]" * 50_000), "nested too deeply"),
+        (steps("[" * 400_000 + "]" * 400_000), "nested too deeply"),
         (steps(1)[:-1] + b"," + steps(2)[1:], "'sends' occurs twice"),
         (steps(1, "ordres"), "ordres, in $.sends[0].queue\nCreate it: trimaran queues create ordres"),
         (b"\n", "it is empty"),
