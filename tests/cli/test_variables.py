@@ -111,7 +111,10 @@ def test_unknown_variable_keeps_ready_from_its_silent_fast_path(monkeypatch):
 
 @pytest.mark.slow
 def test_variables_are_checked_without_the_libraries_of_the_server():
-    program = "import sys, trimaran.node.variables as v; v.describe_unknown({'TRIMARAN_X': ''}); print(*sys.modules)"
+    program = (
+        "import sys; sys.modules['fcntl'] = None\n"  # as on Windows: `pathlib` imports it wherever it exists
+        "import trimaran.node.variables as v; v.describe_unknown({'TRIMARAN_X': ''}); print(*sys.modules)"
+    )
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
     assert "trimaran.node.config" in loaded
-    assert not {"aiohttp", "cryptography", "isal", "lmdb", "pysyncobj", "structlog", "fcntl"}.intersection(loaded)
+    assert not {"aiohttp", "cryptography", "isal", "lmdb", "pysyncobj", "structlog"}.intersection(loaded)

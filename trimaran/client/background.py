@@ -19,10 +19,12 @@ from weakref import WeakKeyDictionary, WeakSet, finalize, ref
 
 from trimaran.common.threads import (
     Event,
+    Running,
     is_gevent_active,
     isolate_loop,
     native_lock,
     start_thread,
+    swap_running,
     thread_id,
     unpatched,
 )
@@ -183,8 +185,7 @@ class _Loop:
 
     def _run_slice(self, loop: asyncio.AbstractEventLoop) -> None:
         """Run the loop in this thread until a coroutine finishes, or for one slice."""
-        outer = asyncio._get_running_loop()
-        asyncio._set_running_loop(None)
+        outer = swap_running(Running())
         timer = loop.call_later(INLINE_SLICE_S, loop.stop)
         self._running_thread = thread_id()
         try:
@@ -192,7 +193,7 @@ class _Loop:
         finally:
             timer.cancel()
             self._running_thread = None
-            asyncio._set_running_loop(outer)
+            swap_running(outer)
 
     def on_finished(self) -> None:
         """End the current slice, if a waiting thread is running the loop."""

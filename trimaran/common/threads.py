@@ -18,7 +18,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
-from typing import Any
+from typing import Any, NamedTuple
 
 
 def is_gevent_active() -> bool:
@@ -52,6 +52,28 @@ def start_thread(run: Callable[[], object], name: str) -> bool:
     return True
 
 
+class Running(NamedTuple):
+    """The running event loop and its current task. asyncio records one of each per real thread."""
+
+    loop: asyncio.AbstractEventLoop | None = None
+    task: asyncio.Task[Any] | None = None
+
+
+def swap_running(new: Running) -> Running:
+    """Replace what asyncio has on record for this thread, and return the old record.
+
+    Hiding only the loop is not enough: while a task is on record, no other loop can run its own tasks.
+    """
+    loop = asyncio._get_running_loop()
+    task = None if loop is None else asyncio.current_task(loop)
+    if loop is not None and task is not None:
+        asyncio._leave_task(loop, task)
+    asyncio._set_running_loop(new.loop)
+    if new.loop is not None and new.task is not None:
+        asyncio._enter_task(new.loop, new.task)
+    return Running(loop, task)
+
+
 def isolate_loop() -> None:
     """Under eventlet, make the asyncio event loop of the calling greenlet invisible to all other greenlets."""
     patcher = sys.modules.get("eventlet.patcher")
@@ -59,15 +81,14 @@ def isolate_loop() -> None:
         return
     greenlet = import_module("greenlet")
     own = greenlet.getcurrent()
-    hidden = [asyncio._get_running_loop()]
-    asyncio._set_running_loop(None)
+    hidden = swap_running(Running())
 
     def on_switch(event: str, greenlets: tuple[object, object]) -> None:
+        nonlocal hidden
         if own in greenlets:
             # Execution is switching to or from the greenlet that called `isolate_loop`. Save the running loop that
             # asyncio has on record, and restore the loop that was saved at the previous switch.
-            hidden.append(asyncio._get_running_loop())
-            asyncio._set_running_loop(hidden.pop(0))
+            hidden = swap_running(hidden)
         if previous is not None:
             previous(event, greenlets)
 
