@@ -141,7 +141,7 @@ def test_unsent_output_over_https_stays_counted_after_a_partial_read(
         (masked(0x88, b"\x03\xe8\xff"), 1007),
         (masked(BINARY, b""), 1007),
         (masked(BINARY, b"\x91" * 100_000), 1007),
-        (masked(BINARY, b"\x91\x94\xa4send\1\xa1q" + b"\x91" * 100_000 + b"\0"), 1007),
+        (masked(BINARY, b"\x91\x94\xa4send\1\xa1q" + b"\x91" * 900_000 + b"\0"), 1007),
         (masked(BINARY, msgspec.msgpack.encode(["send", 1, "jobs", {}])), 1007),
         (packed(["receive", 1, "jobs", {}]), 1007),
         (packed(["send", -1, "jobs", {}]), 1007),
