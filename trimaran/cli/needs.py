@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Iterable, Sequence
 from contextlib import redirect_stdout
@@ -109,4 +108,9 @@ def _grants(patterns: dict[str, list[str]]) -> list[str]:
 
 def _common_pattern(names: list[str]) -> str:
     """Return one pattern that matches all `names`: their common prefix, followed by a wildcard."""
-    return names[0] if len(names) == 1 else f"{os.path.commonprefix(names)}*"  # noqa: RUF071
+    if len(names) == 1:
+        return names[0]
+    prefix = min(names, default="")
+    while not all(name.startswith(prefix) for name in names):
+        prefix = prefix[:-1]
+    return f"{prefix}*"
