@@ -1,5 +1,5 @@
 # Build from the repository root: docker build -f deploy/compose/Dockerfile -t trimaran .
-FROM python:3.11-slim AS build
+FROM python:3.15-slim AS build
 RUN python -m venv /opt/trimaran
 WORKDIR /build
 # Install only a node's dependencies, as `make run` does. Every package is verified by its hash. That includes the
@@ -14,7 +14,7 @@ COPY api api
 COPY trimaran trimaran
 RUN /opt/trimaran/bin/pip install --no-cache-dir --disable-pip-version-check --no-deps --no-build-isolation .
 
-FROM python:3.11-slim
+FROM python:3.15-slim
 # The base image has no bytecode, and the user cannot write any, so every process would compile the standard library.
 RUN python -m compileall -q -x '/(site-packages|tests?)/' "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 # A new volume inherits the owner of the directory on which it is mounted.

@@ -5,21 +5,25 @@ import os
 import platform
 import shutil
 import sys
+import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from tests.containers.trees import HOME, Tree
+from tests.containers.trees import HOME, PYTHON, Tree
 
 Run = Callable[..., str]
 KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
+_CONDA_CACHE = threading.Lock()
 
 
 def obstacle() -> str:
     """Return why no tree can be built on this machine, or an empty string."""
     if platform.freedesktop_os_release()["ID"] != "debian":
         return "this needs Debian"
+    if shutil.which("micromamba") is None:
+        return "this needs micromamba"
     return "" if os.geteuid() == 0 else "this needs root"
 
 
@@ -52,15 +56,26 @@ def build(scratch: Path, mmdebstrap: Path, mirror: str, run: Run, tree: Tree) ->
     # The namespaces take the build's mounts and processes with them, however it ends.
     sandbox = ("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
     run(*sandbox, mmdebstrap, *options, tree.suite, root, f"deb [signed-by={KEYRING}] {mirror} {tree.suite} main")
-    if tree.has_current_pip:
-        next(root.glob("usr/share/python-wheels/pip-*.whl")).unlink()
-    if tree.has_wheels:
+    if tree.python_prefix:
+        add_python(root, tree.python_prefix, run)
         (root / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /wheels\n")
-    for requirements, folder in tree.downloads:
+    for requirements, python in tree.downloads:
         wanted = scratch / f"{tree.name}.txt"
         wanted.write_text(requirements)
-        options = ["--python-version", "3.11", "--no-deps", "--no-build-isolation", "--require-hashes"]
-        run(sys.executable, "-m", "pip", "download", *options, "--requirement", wanted, "--dest", root / folder)
+        options = ["--python-version", python, "--no-deps", "--no-build-isolation", "--require-hashes"]
+        run(sys.executable, "-m", "pip", "download", *options, "--requirement", wanted, "--dest", root / "wheels")
     for outdated in HOME.glob(f"{tree.name}-*"):
         outdated.rename(scratch / outdated.name)
     root.rename(tree.path)
+
+
+def add_python(root: Path, prefix: str, run: Run) -> None:
+    """Install conda-forge's Python into the tree's folder `prefix`, and put it on the PATH."""
+    folder = root / prefix.lstrip("/")
+    shutil.rmtree(folder, ignore_errors=True)  # micromamba refuses Debian's empty skeleton of /usr/local
+    place = ("--prefix", folder, "--relocate-prefix", prefix, "--always-copy")
+    channel = ("--override-channels", "--channel", "conda-forge")
+    with _CONDA_CACHE:
+        run("micromamba", "create", "--yes", "--quiet", *place, *channel, f"python={PYTHON}")
+    if not (command := root / f"usr/local/bin/python{PYTHON}").exists():
+        command.symlink_to(f"{prefix}/bin/{command.name}")

@@ -117,7 +117,7 @@ def test_project_compose_file_delivers_a_webhook_and_serves_ci(terminal):
     files = {
         "compose.yaml": terminal.renamed(block(PROJECT_PAGE, "In your Compose file", language="yaml")),
         "queues.toml": block(PROJECT_PAGE, "In your Compose file", language="toml"),
-        "Dockerfile": 'FROM python:3.11-slim\nCOPY hook.py /\nSTOPSIGNAL SIGINT\nCMD ["python", "/hook.py"]',
+        "Dockerfile": 'FROM python:3.15-slim\nCOPY hook.py /\nSTOPSIGNAL SIGINT\nCMD ["python", "/hook.py"]',
         "hook.py": WEBHOOK,
         "test_app.py": "import trimaran\ndef test_send():\n    trimaran.Client().queue('orders').send('declared')",
     }

@@ -12,6 +12,9 @@ from tests import programs
 from tests.releases.checkout import LAST_RELEASE, REPOSITORY
 
 HOME = programs.HOME / "trees"
+PYTHON = "3.15"
+DEBIAN_PYTHON = "3.11"
+"""The Python of Debian 12, and of the last release's image."""
 
 
 def pins(lock: str) -> dict[str, str]:
@@ -25,25 +28,19 @@ class Tree:
     name: str
     suite: str
     packages: str
-    has_wheels: bool = False
-    """Whether pip finds a node's locked packages in the tree, and so needs no network."""
-    has_current_pip: bool = False
-    """Whether new virtual environments get the pip of requirements.lock instead of Debian's."""
+    python_prefix: str = ""
+    """The folder for conda-forge's Python. With it, the tree also gets a node's locked packages for pip."""
 
     @cached_property
     def downloads(self) -> list[tuple[str, str]]:
-        """The requirements files to download, each with its folder in the tree."""
-        locks = []
-        if self.has_wheels:
-            locks.append((REPOSITORY / "requirements-node.lock").read_text())
-        # The base image also builds the last release. A shallow clone gives no text, and skips its tests of upgrades.
-        if self.has_current_pip:
-            show = ["git", "-C", REPOSITORY, "show", f"{LAST_RELEASE.commit}:requirements-node.lock"]
-            locks.append(subprocess.run(show, capture_output=True, text=True).stdout)
-        found = [("".join(pins(lock).values()), "wheels") for lock in dict.fromkeys(locks) if lock]
-        if self.has_current_pip:
-            found.append((pins((REPOSITORY / "requirements.lock").read_text())["pip"], "usr/share/python-wheels"))
-        return found
+        """The requirements files to download, each with its version of Python."""
+        if not self.python_prefix:
+            return []
+        # A shallow clone gives no text, and skips its tests of upgrades.
+        show = ["git", "-C", REPOSITORY, "show", f"{LAST_RELEASE.commit}:requirements-node.lock"]
+        released = subprocess.run(show, capture_output=True, text=True).stdout
+        locks = [((REPOSITORY / "requirements-node.lock").read_text(), PYTHON), (released, DEBIAN_PYTHON)]
+        return [("".join(pins(lock).values()), python) for lock, python in locks if lock]
 
     @property
     def path(self) -> Path:
@@ -53,14 +50,14 @@ class Tree:
     def need(self, alternative: str = "") -> Path:
         """Return the folder, or end the test."""
         if os.geteuid() != 0 or not self.path.exists():
-            remedy = f"{alternative}run `make test-containers` as root on Debian"
+            remedy = f"{alternative}run `make test-containers` as root on Debian, with micromamba"
             programs.report_missing(f"a usable {self.name} tree", remedy)
         return self.path
 
 
-_PYTHON = "python3 python3-venv ca-certificates netbase tzdata passwd"
+_COMMON = "python3 python3-venv ca-certificates netbase tzdata passwd"
 ENGINE = Tree("engine", "trixie", "docker.io docker-cli docker-buildx docker-compose iproute2 mount")
-BASE_IMAGE = Tree("base", "bookworm", f"{_PYTHON} python-is-python3", has_wheels=True, has_current_pip=True)
+BASE_IMAGE = Tree("base", "bookworm", f"{_COMMON} python-is-python3", "/usr/local")
 SYSTEMD = Tree(
-    "systemd", "bookworm", f"{_PYTHON} systemd-sysv systemd-container dbus git iproute2 procps", has_wheels=True
+    "systemd", "bookworm", f"{_COMMON} systemd-sysv systemd-container dbus git iproute2 procps", f"/opt/python{PYTHON}"
 )
