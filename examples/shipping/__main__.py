@@ -24,7 +24,7 @@ GRANTS = {
 """The one name on which each service has each role."""
 COMMANDS = {
     "shop": [sys.executable, "-m", "examples.shipping.shop"],
-    "warehouse": ["node", str(HERE / "dist/warehouse.js")],
+    "warehouse": ["node", str(HERE / "warehouse.ts")],
 }
 
 

@@ -5,8 +5,8 @@ export async function connect(url, key, { heartbeatMs = 5000 } = {}) {
   const pending = new Map(), handlers = new Map();
   const write = (...frames) => socket.send(JSON.stringify(frames));
   const errorOf = (problem) => Object.assign(new Error(problem.detail), problem);
-  let lastId = 0, silentBeats = 0, ping, ended, fail;
-  const failed = new Promise((resolve) => { fail = resolve; });
+  let lastId = 0, silentBeats = 0, ping, ended;
+  const { promise: failed, resolve: fail } = Promise.withResolvers();
 
   function call(type, ...rest) {
     return new Promise((resolve, reject) => {

@@ -17,7 +17,7 @@ PLACE = Path(__file__).parent / "npm"
 CLIENT = Path(__file__).parents[2] / "clients" / "typescript"
 PROJECTS = (PLACE, CLIENT, Path(__file__).parents[2] / "examples" / "shipping")
 """The folders with a lockfile."""
-NODE_MIN = 20
+NODE_MIN = 26
 
 
 def has_node() -> bool:

@@ -56,7 +56,7 @@ def test_release_is_refused_for_another_tag(source: Path, tag: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("missing", "remedy"), [("node", "Node.js 20 or newer"), ("compiler", "run `npm ci`"), ("helm", "needs Helm")]
+    ("missing", "remedy"), [("node", "Node.js 26 or newer"), ("compiler", "run `npm ci`"), ("helm", "needs Helm")]
 )
 def test_release_names_a_missing_tool(source: Path, missing: str, remedy: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(release.shutil, "which", lambda name: name)

@@ -78,7 +78,7 @@ async def running(script: str, folder: Path, url: str) -> AsyncIterator[asyncio.
     """Run a program that imports the page's client, and connects to the node at the HTTP address `url`."""
     (folder / "stream.mjs").write_text(CLIENT)
     (folder / "main.mjs").write_text(script)
-    argv = ("node", "--experimental-websocket", "main.mjs", f"ws{url.removeprefix('http')}/v1/stream")
+    argv = ("node", "main.mjs", f"ws{url.removeprefix('http')}/v1/stream")
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(*argv, cwd=folder, stdin=pipe, stdout=pipe)
     try:

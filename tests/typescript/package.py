@@ -17,7 +17,7 @@ from tests.clients import npm
 
 TOOLS = npm.CLIENT / "node_modules"
 INSTALLED = "node_modules/trimaran"
-COMPILE = (TOOLS / ".bin/tsc", "--strict", "--module", "nodenext", "--target", "es2022", "--types", "node")
+COMPILE = (TOOLS / ".bin/tsc", "--strict", "--module", "nodenext", "--target", "es2024", "--types", "node")
 
 
 def run(folder: Path, *command: str | Path) -> str:

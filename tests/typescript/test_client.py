@@ -81,6 +81,8 @@ async def test_company_cas_are_accepted_and_errors_name_a_remedy(cluster: Deploy
     for certificate, variables, expected in (
         (ca.leaf(), named, "^trusted"),
         (ca.leaf(), {"TRIMARAN_CA": "", "NODE_EXTRA_CA_CERTS": str(root.alone)}, "^trusted"),
+        (ca.leaf(), {"TRIMARAN_CA": "", "NODE_EXTRA_CA_CERTS": str(ca.alone)}, "^trusted"),
+        (ca.leaf(), {"TRIMARAN_CA": "", "NODE_EXTRA_CA_CERTS": ""}, "set ca or TRIMARAN_CA"),
         (root.intermediate("other").leaf(), named, "check that the CA file has"),
         (ca.leaf(days_left=-1), named, "renew the certificate"),
     ):
@@ -135,7 +137,7 @@ async def test_package_installs_nothing_else_and_can_be_required(cluster: Deploy
     assert await node(cluster, "--input-type=commonjs", "-p", "typeof require('trimaran').Client") == "function\n"
     assert await node(cluster, "required.cjs") == "reply, one copy\n"
     # Like Jest, this cannot require an ES module.
-    assert await node(cluster, "--no-experimental-require-module", "required.cjs") == "reply, two copies\n"
+    assert await node(cluster, "--no-require-module", "required.cjs") == "reply, two copies\n"
 
 
 async def test_typed_python_queue_shares_bodies_replies_and_the_trace(cluster: Deployed) -> None:

@@ -5,7 +5,7 @@ import { mkdirSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 
 const ts = createRequire(import.meta.url)("typescript"); // An import would first scan it for its exports.
-const compilerOptions = { module: "CommonJS", target: "ES2022", esModuleInterop: true };
+const compilerOptions = { module: "CommonJS", target: "ES2024", esModuleInterop: true };
 
 mkdirSync("dist/commonjs", { recursive: true });
 writeFileSync("dist/commonjs/package.json", '{ "type": "commonjs" }\n');

@@ -297,7 +297,7 @@ export class PollingConsumer<T, R> implements Consumer {
     if (this.#ended.signal.aborted && error === this.#ended.signal.reason) return;
     const place = `trimaran: ${this.source.name}${id === undefined ? "" : `, message ${id}`}:`;
     const { onError = () => console.error("%s", place, error) } = this.options;
-    new Promise((resolve) => resolve(onError(error, id))).catch((failure: unknown) => {
+    Promise.try(() => onError(error, id)).catch((failure: unknown) => {
       console.error("%s onError failed:", place, failure, error);
     });
   }

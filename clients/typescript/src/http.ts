@@ -9,7 +9,7 @@ const CONNECT_TIMEOUT_MS = 2000;
 /** Idle connections close before a node or a firewall drops them. They never keep the process alive. */
 const IDLE_MS = 10_000;
 const PIECE_BYTES = 64 * 1024;
-const WRONG_CA = "check that the CA file has the CA that issued this certificate, or before Node.js 20.18 its root CA";
+const WRONG_CA = "check that the CA file has the CA that issued this certificate";
 const RENEW = "renew the certificate or that of its CA, or correct this machine's clock";
 /** The advice to show for a certificate error, by Node.js error code. Other codes get advice about the CA file. */
 const REMEDIES: Record<string, string> = {
@@ -49,10 +49,8 @@ export class Connections {
 
   constructor(ca: Buffer | undefined) {
     // With `allowPartialTrustChain`, the CA file may contain an intermediate CA without its root CA, which curl also
-    // allows. Set the option only together with `ca`. Without `ca`, the option makes Node.js 20 ignore
-    // NODE_EXTRA_CA_CERTS.
-    const trust = ca && { ca, allowPartialTrustChain: true };
-    this.#secure = new https.Agent({ keepAlive: true, timeout: IDLE_MS, ...trust });
+    // allows.
+    this.#secure = new https.Agent({ keepAlive: true, timeout: IDLE_MS, ca, allowPartialTrustChain: true });
     this.#caRemedy = ca ? WRONG_CA : "set ca or TRIMARAN_CA to the cluster's ca.crt";
   }
 

@@ -1,12 +1,11 @@
 /** Writes and reads JSON without changing a value. An integer that a `number` cannot hold exactly is a `bigint`. */
 
-import { randomUUID } from "node:crypto";
 import { types } from "node:util";
 
 /** A deeper value takes the slow path, which also finds cycles. */
 const PLAIN_DEPTH_MAX = 32;
 const LONG_INTEGER = /(?:^|[\s:,[])-?\d{16}/;
-const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|[\d-][\w.+-]*/g;
+const INTEGER = /^-?\d+$/;
 
 /**
  * Encode a value as JSON. A nested Set becomes an array, and a nested Map becomes an object. Throws `TypeError` if JSON
@@ -18,17 +17,13 @@ export function toJson(value: unknown): string {
 
 /** Like `JSON.parse`, but an integer outside the safe range of `number` becomes a `bigint`. */
 export function fromJson(json: string): unknown {
-  const value: unknown = JSON.parse(json);
-  if (!LONG_INTEGER.test(json)) return value;
-  // Before Node.js 21, a reviver cannot see a number's digits. So each such integer is first turned into a string, with
-  // a random prefix that no other string has.
-  const prefix = randomUUID();
-  const isUnsafe = (token: string) => /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
-  const marked = json.replace(STRING_OR_NUMBER, (token) => (isUnsafe(token) ? `"${prefix}${token}"` : token));
-  if (marked.length === json.length) return value;
-  return JSON.parse(marked, (_, each: unknown) =>
-    typeof each === "string" && each.startsWith(prefix) ? BigInt(each.slice(prefix.length)) : each,
-  );
+  // A reviver makes parsing several times slower.
+  return JSON.parse(json, LONG_INTEGER.test(json) ? exactInteger : undefined);
+}
+
+function exactInteger(_key: string, value: unknown, context?: { source?: string }): unknown {
+  if (typeof value !== "number" || Number.isSafeInteger(value)) return value;
+  return context?.source && INTEGER.test(context.source) ? BigInt(context.source) : value;
 }
 
 /** Whether `JSON.stringify`, which is much faster than `write`, gives the right text. */

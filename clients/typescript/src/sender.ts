@@ -64,9 +64,8 @@ export class Sender {
     const name = body.group || attemptTimeoutMs === undefined ? path : `${path} ${attemptTimeoutMs}`;
     const fields = { size: toJson(body).length, calledAt: performance.now(), scope: new AsyncResource("trimaran") };
     return this.nodes.track(signal, (signal) => {
-      const sent = new Promise<SentMessage | undefined>((resolve, reject) =>
-        this.#enqueue(name, { ...fields, call: { ...call, signal }, resolve, reject }),
-      );
+      const { promise: sent, resolve, reject } = Promise.withResolvers<SentMessage | undefined>();
+      this.#enqueue(name, { ...fields, call: { ...call, signal }, resolve, reject });
       return abortable(sent, signal);
     });
   }

@@ -13,7 +13,6 @@ HERE = Path(__file__).parent
 
 def unpack(project: Path) -> Path:
     with tarfile.open(ARCHIVE) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11 has filters from 3.11.4 on.
         archive.extractall(project)
     (project / "package.json").write_text(json.dumps({"type": "module"}))
     return project

@@ -9,7 +9,7 @@ const entryOf = (folder) => `${folder}/${require(`${folder}/package.json`).expor
 const options = {
   strict: true,
   module: ts.ModuleKind.NodeNext,
-  lib: ["lib.es2023.d.ts"],
+  lib: ["lib.es2024.d.ts"],
   types: ["node"],
   typeRoots: [`${tools}/@types`],
 };
