@@ -34,7 +34,7 @@ OLDEST = {
     "celery": (oldest_celery.PLACE, oldest_celery.WHEELS),
 }
 """The oldest supported releases of libraries: the folder of each, and its wheels with their hashes."""
-EVERYTHING = (*programs.SYSTEM, *programs.UNPACKED, *programs.CONDA, "javascript", *OLDEST, *suites.FILES)
+EVERYTHING = (*programs.SYSTEM, *programs.UNPACKED, *programs.CONDA, "javascript", "uwsgi", *OLDEST, *suites.FILES)
 """The names of all that `make test-extended` needs."""
 COMPILED_PACKAGE = re.compile(r"^Inst (\S+) .*\[(?!all\])\w+\]\)", re.MULTILINE)
 """Matches a package in apt's plan, unless it is for all processors. Those hold service scripts and web pages."""
@@ -43,6 +43,15 @@ LAUNCHER = """\
 root="${{0%/*}}/../{folder}"
 LD_LIBRARY_PATH="{libraries}" exec "$root/{program}" "$@"
 """
+UWSGI_PROFILE = """\
+[uwsgi]
+inherit = minimal
+main_plugin = pyuwsgi,python
+as_shared_library = true
+bin_name = pyuwsgi.so
+cflags = -O0
+"""
+"""Builds only what the tests use, without optimization, which would take most of the time."""
 
 
 @dataclass(frozen=True)
@@ -128,21 +137,36 @@ def install_javascript(project: Path) -> None:
     run("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error", cwd=project)
 
 
+def download_source(requirement: str, scratch: Path) -> Path:
+    """Download the source distribution of a requirement with hashes into `scratch`, and return its path."""
+    wanted = scratch / "wanted.txt"
+    wanted.write_text(requirement)
+    options = ("--no-deps", "--no-binary", ":all:", "--no-build-isolation", "--require-hashes")
+    run(sys.executable, "-m", "pip", "download", *options, "--requirement", wanted, "--dest", scratch)
+    return next(scratch.glob("*.tar.gz"))
+
+
+def build_uwsgi() -> None:
+    with TemporaryDirectory() as scratch:
+        archive = download_source(f"{programs.UWSGI} --hash=sha256:{programs.UWSGI_SHA256}", Path(scratch))
+        shutil.unpack_archive(archive, scratch)
+        source = Path(scratch, archive.name.removesuffix(".tar.gz"))
+        (source / "buildconf/tests.ini").write_text(UWSGI_PROFILE)
+        run(sys.executable, "uwsgiconfig.py", "--build", "tests", cwd=source)
+        programs.UWSGI_MODULE.parent.mkdir(parents=True, exist_ok=True)
+        (source / "pyuwsgi.so").move(programs.UWSGI_MODULE)
+
+
 def download_suite(package: str) -> None:
     """Extract a framework's tests from the source distribution of its locked version."""
     locked = re.search(rf"^{package}=={re.escape(version(package))} (?:.*\\\n)+.*", LOCK.read_text(), re.MULTILINE)
     if locked is None:
         raise FileNotFoundError(f"{LOCK.name} does not list {package} {version(package)}")
-    with TemporaryDirectory() as scratch:
-        wanted = Path(scratch, "wanted.txt")
-        wanted.write_text(locked[0])
-        options = ("--no-deps", "--no-binary", ":all:", "--no-build-isolation", "--require-hashes")
-        run(sys.executable, "-m", "pip", "download", *options, "--requirement", wanted, "--dest", scratch)
-        with tarfile.open(next(Path(scratch).glob("*.tar.gz"))) as source:
-            for file in suites.FILES[package]:
-                target = suites.place(package, file)
-                target.parent.mkdir(parents=True, exist_ok=True)
-                target.write_bytes(source.extractfile(f"{package}-{version(package)}/{file}").read())
+    with TemporaryDirectory() as scratch, tarfile.open(download_source(locked[0], Path(scratch))) as source:
+        for file in suites.FILES[package]:
+            target = suites.place(package, file)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            target.write_bytes(source.extractfile(f"{package}-{version(package)}/{file}").read())
 
 
 def install_wheels(place: Path, wheels: dict[str, str]) -> None:
@@ -184,6 +208,8 @@ def plan(names: Collection[str]) -> list[Step]:
         description = f"JavaScript packages: from npm, into {os.path.relpath(project)}"
         obstacle = requires("npm") if npm.has_node() else f"this needs Node.js {npm.NODE_MIN} or newer"
         steps.append(Step(description, partial(install_javascript, project), obstacle))
+    if "uwsgi" in names and not programs.UWSGI_MODULE.exists():
+        steps.append(Step(f"{programs.UWSGI}: from PyPI, compiled into {home}", build_uwsgi, requires("cc")))
     for package, files in suites.FILES.items():
         if package in names and not all(suites.place(package, file).exists() for file in files):
             description = f"the tests of {package}: from PyPI, into {os.path.relpath(suites.HOME)}"

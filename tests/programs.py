@@ -1,15 +1,16 @@
 """Finds the external programs that tests run, and decides what a missing one means. `tests.installer` installs them.
 
-- PostgreSQL, PgBouncer, Redis, nginx, HAProxy, uWSGI, promtool: in `.venv/programs/`, unpacked from Debian's packages.
+- PostgreSQL, PgBouncer, Redis, nginx, HAProxy, promtool: in `.venv/programs/`, unpacked from Debian's packages.
   This requires `apt-get`.
 - Helm, kubectl, the Kubernetes control plane, etcd, Compose, RabbitMQ, actionlint: in `.venv/programs/`, from
   conda-forge. This requires micromamba.
+- uWSGI: in `.venv/programs/`, compiled from its source on PyPI. This requires a C compiler and Python's headers.
 - The test suites of kombu and dramatiq: in `.venv/share/`.
-- The oldest SQLAlchemy that the outbox supports: in `.venv/sqlalchemy-2.0.0/`.
+- The oldest SQLAlchemy that the outbox supports: in `.venv/sqlalchemy-2.0.31/`.
 - The oldest Celery and kombu that the transport supports: in `.venv/celery-5.4.0/`.
 - The AWS SDK for JavaScript, oidc-provider, axe, Redocly, openapi-typescript: in `tests/clients/npm/`. This requires
-  Node.js 20 and npm.
-- TypeScript, ESLint, Prettier, OpenTelemetry for Node.js: in `clients/typescript/`. This requires Node.js 20 and npm.
+  Node.js 26 and npm.
+- TypeScript, ESLint, Prettier, OpenTelemetry for Node.js: in `clients/typescript/`. This requires Node.js 26 and npm.
 - Chromium with a font, git, curl, jq, systemd, and the chaos tests' tools, such as nftables and strace: in the system.
   This requires `apt-get` and root.
 
@@ -46,7 +47,6 @@ UNPACKED = {
     "postgres": "postgresql",
     "promtool": "prometheus",
     "redis-server": "redis-server",
-    "uwsgi-core": "uwsgi-plugin-python3",
 }
 """Programs from Debian packages that are unpacked into `HOME`. Installing the packages would start servers."""
 
@@ -63,6 +63,12 @@ CONDA = {
 """Programs from conda-forge, which micromamba installs into `HOME`."""
 CONDA_PROCESSOR = "x86_64"
 """The only processor for which CI can get those versions."""
+
+UWSGI = "uwsgi==2.0.31"
+"""uWSGI must be compiled for the Python that runs the tests. Debian and conda-forge have no build for Python 3.15."""
+UWSGI_SHA256 = "e8f8b350ccc106ff93a65247b9136f529c14bf96b936ac5b264c6ff9d0c76257"
+UWSGI_MODULE = HOME / UWSGI.replace("==", "-") / "pyuwsgi.so"
+"""The server as an extension module. The program `uwsgi` would need libpython, which some builds of Python lack."""
 
 CHAOS = {
     "ip": "iproute2",

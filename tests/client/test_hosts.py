@@ -6,7 +6,6 @@ import signal
 import socket
 import subprocess
 import sys
-import sysconfig
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
@@ -243,18 +242,13 @@ async def test_uvicorn(node, client, tmp_path):
 
 
 @pytest.fixture
-def uwsgi(tmp_path):
-    """The command of Debian's uWSGI, which embeds Debian's Python, with the packages of this environment."""
-    program = programs.need("uwsgi-core")
-    name = f"usr/lib/uwsgi/plugins/python{sys.version_info.major}{sys.version_info.minor}_plugin.so"
-    roots = (programs.folder(programs.UNPACKED["uwsgi-core"]), Path("/"))
-    plugin = next((root / name for root in roots if (root / name).exists()), None)
-    if plugin is None:
-        pytest.skip("this machine's uWSGI has no plugin for the version of Python that runs the tests")
-    script = tmp_path / "wsgi.py"
-    packages = sysconfig.get_path("purelib")
-    script.write_text(f"import site; site.addsitedir({packages!r})\nfrom tests.client.hosted_app import application")
-    return [program, f"--plugin={plugin}", "--http-socket=fd://FD", f"--wsgi-file={script}", "--need-app"]
+def uwsgi():
+    """The command of uWSGI, which runs in the Python of this environment."""
+    programs.declare_need("uWSGI")
+    if not programs.UWSGI_MODULE.exists():
+        programs.report_missing("uWSGI")
+    start = ["env", f"PYTHONPATH={programs.UWSGI_MODULE.parent}", sys.executable, "-c", "import pyuwsgi; pyuwsgi.run()"]
+    return [*start, "--http-socket=fd://FD", "--module=tests.client.hosted_app", "--need-app"]
 
 
 @extended
