@@ -3,7 +3,7 @@
 import sys
 from pathlib import Path
 
-VERSION = "2.0.0"
-SHA256 = "192210daec1062e93fcc732de0c602c4b58097257c56874baa6e491849e82ceb"
+VERSION = "2.0.31"
+SHA256 = "69f3e3c08867a8e4856e92d7afb618b95cdee18e0bc1647b77599722c9a28911"
 """That of the wheel for any platform."""
 PLACE = Path(sys.prefix, f"sqlalchemy-{VERSION}")

@@ -15,11 +15,8 @@ pytestmark = pytest.mark.extended
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.skipif(
-    sys.version_info >= (3, 13), reason=f"SQLAlchemy {oldest.VERSION} cannot be imported in Python 3.13"
-)
 def test_outbox_works_with_the_oldest_sqlalchemy():
-    assert f'"sqlalchemy[asyncio]>={oldest.VERSION.removesuffix(".0")}"' in (ROOT / "pyproject.toml").read_text()
+    assert f'"sqlalchemy[asyncio]>={oldest.VERSION}"' in (ROOT / "pyproject.toml").read_text()
     if not oldest.PLACE.exists():
         programs.report_missing(f"SQLAlchemy {oldest.VERSION}")
     program = f"import pytest, sqlalchemy; assert sqlalchemy.__version__ == {oldest.VERSION!r}; exit(pytest.main())"
