@@ -157,7 +157,7 @@ def main() -> None:
         tempfile.TemporaryDirectory(prefix="trimaran-push-") as directory,
         socket.create_server(("127.0.0.1", 0)) as listener,
     ):
-        multiprocessing.Process(target=serve, args=(listener,), daemon=True).start()
+        multiprocessing.get_context("fork").Process(target=serve, args=(listener,), daemon=True).start()
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         raise SystemExit(not uvloop.run(measure(Path(directory), url, options)))
 

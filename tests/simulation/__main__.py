@@ -101,7 +101,8 @@ def _run(seeds: range, faults: tuple[str, ...], broken: str, processes: int) -> 
         yield from (_one((seed, faults, broken)) for seed in seeds)
         return
     # Replace the workers periodically, so that none accumulates memory.
-    with multiprocessing.Pool(processes, maxtasksperchild=20) as pool:
+    # Only a forked process has the functions of a package's `__main__`.
+    with multiprocessing.get_context("fork").Pool(processes, maxtasksperchild=20) as pool:
         yield from pool.imap(_one, [(seed, faults, broken) for seed in seeds])
 
 

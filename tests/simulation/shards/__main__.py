@@ -42,7 +42,8 @@ def main() -> int:
 
 def _campaign(jobs: Sequence[Callable[[], list[tuple[Plan, RunResult]]]], processes: int) -> int:
     began_s, runs, failed, totals = time.monotonic(), 0, 0, Counter[str]()
-    with multiprocessing.Pool(processes, maxtasksperchild=20) as pool:
+    # Only a forked process has the functions of a package's `__main__`.
+    with multiprocessing.get_context("fork").Pool(processes, maxtasksperchild=20) as pool:
         for done, results in enumerate(pool.imap(operator.call, jobs), 1):
             for plan, result in results:
                 runs += 1
