@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 GLOBAL_FLAGS = {"--help", "--version", "--ca", "--tsv"}
 FOREIGN_FLAGS = {"--cacert", "--no-block", "--preload", "--enable-threads", "--default-non-nullable"}
 FOREIGN_FLAGS |= {"--accept-content", "--without-mingle", "--ack-type"}
-FOREIGN_FLAGS |= {"--restart", "--stop-timeout", "--no-build-isolation", "--experimental-websocket"}
+FOREIGN_FLAGS |= {"--restart", "--stop-timeout", "--no-build-isolation"}
 """The flags of other programs, such as curl, systemctl and uWSGI, that the manual mentions without their command."""
 TEST_TOOLS_PAGE = ROOT / "docs/internals/testing.md"
 _FENCED = re.compile(r"^( *)```.*?^\1```", re.MULTILINE | re.DOTALL)
