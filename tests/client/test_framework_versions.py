@@ -39,8 +39,8 @@ def test_oldest_framework_is_compared_by_its_numbers(caplog, version, warns):
 def test_each_adapter_warns_of_a_framework_that_is_too_old():
     modules = [name.replace("-", "_") for name in ADAPTERS]
     lines = ["from django.conf import settings; settings.configure()"]
-    lines += ["import sys; sys.modules['django.tasks'] = None"]  # as before Django 6
     lines += [f"import {module}; {module}.__version__ = '0.1'" for module in modules]
+    lines += ["import sys; sys.modules['django.tasks'] = None"]  # as before Django 6
     lines += [start for _, start in ADAPTERS.values()]
     done = subprocess.run([sys.executable, "-c", "\n".join(lines)], capture_output=True, text=True, check=True)
     for name, version in OLDEST.items():
