@@ -70,7 +70,7 @@ async def test_outbox_parks_malformed_rows_with_their_causes(shop, client):
         ({"message": ""}, "must be JSON objects"),
         ({"message": '{"body": "a"}, {"body": "b"}'}, "must be JSON objects"),
         ({"message": '{"body": "a", "attributes": null}'}, "must be JSON objects"),
-        ({"message": '{"body_json": ' + "[" * 100_000 + "]" * 100_000 + "}"}, "must be JSON objects"),
+        ({"message": '{"body_json": ' + "[" * 10**6 + "]" * 10**6 + "}"}, "must be JSON objects"),
         ({"message": "{}"}, "needs a body"),
         ({"message": '{"body": "a", "col\\u0000our": 1}'}, "unknown field"),
         ({"message": '{"body": "' + "x" * 8 * 2**20 + '"}'}, "more than 8,388,608 bytes"),

@@ -77,6 +77,7 @@ asyncio.get_event_loop_policy()
 sys.platform = os.environ["SIMULATED_PLATFORM"]
 sys.addaudithook(refuse_linux_calls)
 remove(LINUX_ONLY)
+os.process_cpu_count = os.cpu_count  # as `os` defines it where `sched_getaffinity` is missing
 if sys.platform == "win32":
     remove(POSIX_ONLY)
     sys.modules["multiprocessing.heap"].Arena._dir_candidates = []  # Choosing among them needs `os.statvfs`.
