@@ -20,6 +20,7 @@ from trimaran.cluster.raft.messages import (
 from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.retention import Retention
 from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
+from trimaran.cluster.raft.term_history import TermStart
 from trimaran.cluster.raft.voting_eligibility import VotingEligibility
 from trimaran.storage.log.format import encode_fingerprint, fingerprint_of
 
@@ -179,13 +180,25 @@ class FollowerRole:
         """Start or continue fetching a snapshot, and report the progress to the leader."""
         if message.term < self._core.current_term:
             return
+        self._check_history(message.term_starts)
         self._follow(node, message.term)
+        self._journal.term_history.adopt(message.term_starts)
         self._snapshot_cause = message.cause
         snapshots = self._snapshots
         snapshots.start(message.sources, message.last_index)
         snapshots.on_leader_commit(message.commit_index, self._monotonic())
         next_index = self._log.commit_index + 1
         self._host.send(node, SnapshotProgress(message.term, next_index, snapshots.percent, snapshots.resume_after))
+
+    def _check_history(self, term_starts: list[TermStart]) -> None:
+        """Raise `ConflictError` if the leader's snapshot would overwrite committed entries that the leader lacks."""
+        commit_index = self._log.commit_index
+        start = self._journal.term_history.contradicted(term_starts, commit_index, self._journal.term(commit_index))
+        if start is not None:
+            self._snapshots.stop()
+            raise ConflictError(
+                f"the leader's log begins term {start.term} at entry {start.index}, but other entries are committed here"
+            )
 
     # --- recovery from data loss (`cluster.raft.voting_eligibility`) --------------------------------------------------
 

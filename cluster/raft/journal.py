@@ -13,6 +13,7 @@ from __future__ import annotations
 import struct
 from contextlib import suppress
 
+from trimaran.cluster.raft.term_history import TermHistory
 from trimaran.storage.base.protocols import DamageError, LogEntry, Store
 from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND
 
@@ -61,6 +62,7 @@ class Journal:
         """Total payload appended since the journal was loaded."""
         self.durable_index = 0
         """Index of the last entry that would survive a crash."""
+        self.term_history = TermHistory(store)
         self.applied_index, self.applied_term = store.applied
         if self.last_index == 0:
             self.append(1, 0, bytes((NO_OP,)))

@@ -10,8 +10,9 @@ from collections import deque
 from collections.abc import Callable, Iterable
 
 from trimaran.cluster.raft.host import Context
-from trimaran.cluster.raft.journal import MARK_KIND, ConflictError, Journal
+from trimaran.cluster.raft.journal import MARK_KIND, NO_OP, ConflictError, Journal
 from trimaran.cluster.raft.membership import MEMBERSHIP_KIND, Memberships
+from trimaran.cluster.raft.term_history import TermStart
 from trimaran.storage.operations.entry import ENTRY_KIND
 
 BACKLOG_ENTRIES = 1000
@@ -43,6 +44,8 @@ class Log:
         """Index of the last entry known to be committed. On a leader, PySyncObj's commit rule advances it."""
         self.applied_index = journal.applied_index
         """Index of the last applied entry."""
+        self._started_term = 0
+        """The term of the last applied entry if that entry began its term, and otherwise 0."""
         self.is_indexing = not journal.index_keys()
         """Whether the store is still building its in-memory index of idempotency keys and deduplication IDs.
 
@@ -117,8 +120,14 @@ class Log:
             index += 1
             entry = self.journal.entry(index)
             payload_bytes += len(entry.payload)
+            if self._started_term:
+                start = TermStart(index - 1, self._started_term, self.journal.fingerprint(index))
+                self.journal.term_history.add(start)
+                self._started_term = 0
             if entry.payload[0] == ENTRY_KIND:
                 self._host.apply(index, entry.term, entry.payload)
+            elif entry.payload[0] == NO_OP:
+                self._started_term = entry.term
             elif entry.payload[0] == MEMBERSHIP_KIND:
                 self.memberships.apply(index, entry.payload)
             self.applied_index = index

@@ -17,6 +17,7 @@ import msgspec
 
 from trimaran.cluster.raft.clock import ClockEpoch
 from trimaran.cluster.raft.membership import Membership
+from trimaran.cluster.raft.term_history import TermStart
 from trimaran.storage.base.protocols import DamagedEntry, Patch
 
 
@@ -199,6 +200,8 @@ class SnapshotNeeded(msgspec.Struct, array_like=True, frozen=True, tag=9):
     commit_index: int
     sources: list[str]
     cause: str = ""
+    term_starts: list[TermStart] = []
+    """Where the latest terms began in the leader's log (`cluster.raft.term_history`)."""
 
 
 class SnapshotProgress(msgspec.Struct, array_like=True, frozen=True, tag=10):

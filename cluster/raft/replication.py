@@ -149,9 +149,15 @@ class Replication:
             if not self.needs_snapshot(follower):
                 self._replicate(name, follower, commit_index, now_s)
             elif follower.heartbeat_due:
-                last_index = self._journal.last_index
-                cause = follower.snapshot_cause
-                self._host.send(name, SnapshotNeeded(self._term, last_index, commit_index, sources(name), cause))
+                needed_snapshot = SnapshotNeeded(
+                    term=self._term,
+                    last_index=self._journal.last_index,
+                    commit_index=commit_index,
+                    sources=sources(name),
+                    cause=follower.snapshot_cause,
+                    term_starts=self._journal.term_history.starts,
+                )
+                self._host.send(name, needed_snapshot)
                 self._send_entries(name, follower, 0, [], commit_index, now_s)
 
     def _replicate(self, name: str, follower: Progress, commit_index: int, now_s: float) -> None:

@@ -7,6 +7,7 @@ snapshots.
 
 from __future__ import annotations
 
+import copy
 import random
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -88,6 +89,14 @@ class Disk:
         self._rest = self._note = self._members = self.trouble = self.room_bytes = None
         self.founders = []
         self.flipped.clear()
+
+    def snapshot(self) -> Any:
+        """Return the durable contents, whether or not a process is running."""
+        return copy.deepcopy(self.store._committed() if self.store is not None else self._rest)
+
+    def revert(self, snapshot: Any) -> None:
+        """Return to the contents of a `snapshot`. No process may be running."""
+        self._rest = snapshot
 
     def cut_log(self, last_index: int) -> None:
         """Lose the end of the log, as far as the checkpoint does not cover it. No process may be running."""

@@ -127,3 +127,59 @@ def test_conflicting_peer_with_same_cluster_id_is_disconnected_without_crash(
         assert cluster.serves("n2")
         assert any("have conflicting histories" in line for line in cluster.said)
     assert "no process fails" not in cluster.violations
+
+
+def write(cluster: ManualCluster, count: int) -> None:
+    """Commit some entries, and wait until the nodes have compacted them."""
+    for _ in range(2):
+        assert all(cluster.serves("n1") for _ in range(count))
+        cluster.run_for(3.0)
+
+
+@pytest.mark.parametrize("is_copied_while_running", [False, True])
+def test_nodes_from_disk_snapshots_do_not_overwrite_the_node_that_kept_its_disk(
+    is_copied_while_running: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = ManualCluster(3)
+    cluster.world.has_foreign_nodes = True
+    disks = {name: machine.disk for name, machine in cluster.world.machines.items()}
+    for disk in disks.values():
+        disk.save_chance = 1.0
+    with cluster.world.installed():
+        cluster.boot("n1", "n2", "n3")
+        write(cluster, 5)
+        if not is_copied_while_running:
+            cluster.crash()
+        snapshots = {name: disks[name].snapshot() for name in ("n1", "n2")}
+        if not is_copied_while_running:
+            cluster.boot("n1", "n2", "n3")
+        write(cluster, 5)
+        cluster.crash()
+        kept_index = disks["n3"].last_index
+
+        monkeypatch.setattr(cluster.oracle, "violate", cluster.violated)
+        for name, snapshot in snapshots.items():
+            disks[name].revert(snapshot)
+        cluster.boot("n1", "n2")
+        write(cluster, 30)
+        cluster.boot("n3")
+        cluster.run_for(10.0)
+        assert disks["n3"].last_index == kept_index
+        assert "have conflicting histories" in cluster.trouble("n3")
+        assert cluster.serves("n1")
+    assert "no process fails" not in cluster.violations
+
+
+def test_node_that_missed_several_terms_installs_a_snapshot() -> None:
+    cluster = ManualCluster(3)
+    with cluster.world.installed():
+        cluster.boot("n1", "n2", "n3")
+        write(cluster, 5)
+        for _ in range(3):
+            cluster.crash(["n1", "n2"] if cluster.world.machines["n3"].replica is None else ["n1", "n2", "n3"])
+            cluster.boot("n1", "n2")
+            write(cluster, 30)
+        cluster.boot("n3")
+        assert cluster.run_until(lambda: cluster.world.machines["n3"].disk.checkpoint_index > 180, 10.0)
+        assert cluster.serves("n3")
+        assert not cluster.trouble("n3")
