@@ -132,8 +132,6 @@ class Ping(_Frame):
 class SubscribeIn(ConsumerIn):
     """The body of `Subscribe`."""
 
-    one_per_group: bool = False
-    """The iterators of release 0.6 omit this. They keep each group in order, and need several messages to be fast."""
     credit: Annotated[int, msgspec.Meta(ge=0)] = 1
     return_after_ms: Annotated[int, msgspec.Meta(ge=0, le=RETURN_AFTER_MS_MAX)] | UnsetType = UNSET
     silence_ms: Annotated[int, msgspec.Meta(ge=SILENCE_MS_MIN, le=SILENCE_MS_MAX)] | UnsetType = UNSET

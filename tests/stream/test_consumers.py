@@ -108,7 +108,7 @@ async def test_leased_messages_of_a_fifo_group_arrive_in_one_frame(node):
     await ask(node, "PUT", "/v1/queues/line", {"fifo": True})
     await ask(node, "POST", "/v1/queues/line/messages", {"messages": [{"body": "a" * 100_000, "group": "g"}] * 5})
     async with connect(node) as peer:
-        await peer.subscribe(1, "line", credit=5)
+        await peer.subscribe(1, "line", credit=5, one_per_group=False)
         assert (len(await peer.messages(1, 1)), await counts(node, "line")) == (2, (3, 2))
 
 

@@ -129,13 +129,24 @@ async def test_pool_is_not_shared_by_subscriptions_that_differ(node: Gateway) ->
     assert {(each.consumer, each.lease_ms) for each in node.client.asked if type(each) is Receive} == {("one", 5000)}
 
 
+@pytest.mark.parametrize(("fields", "bodies"), [({}, ["a", "c"]), ({"one_per_group": False}, ["a", "b", "c"])])
+async def test_fifo_group_is_delivered_one_message_at_a_time_by_default(node: Gateway, fields, bodies) -> None:
+    await ask(node, "PUT", "/v1/queues/line", {"fifo": True})
+    batch = [{"body": body, "group": group} for body, group in ("ag", "bg", "ch")]
+    await ask(node, "POST", "/v1/queues/line/messages", {"messages": batch})
+    async with connect(node) as peer:
+        await peer.subscribe(1, "line", credit=5, **fields)
+        assert [each["body"] for each in await peer.messages(1, 2)] == bodies
+        assert await counts(node, "line") == (3 - len(bodies), len(bodies))
+
+
 @pytest.mark.parametrize("is_recreated", [False, True])
 async def test_fifo_group_goes_to_one_subscription_at_a_time(node: Gateway, is_recreated: bool) -> None:
     """With `is_recreated`, the subscriptions share a pool: they began on an ordinary queue of the same name and age."""
     await ask(node, "PUT", "/v1/queues/line", {"fifo": not is_recreated})
     async with connect(node) as peer:
         for number in (1, 2, 3):
-            await peer.subscribe(number, "line", credit=0)
+            await peer.subscribe(number, "line", credit=0, one_per_group=False)
         if is_recreated:
             streams_of(node)._checks.cancel()  # a check between the next two requests would end the subscriptions
             await ask(node, "DELETE", "/v1/queues/line")
