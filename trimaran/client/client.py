@@ -49,9 +49,9 @@ class AsyncClient(BaseClient):
         failure_delay: How long a message waits to be redelivered after its first failure. A message fails when the
             `with` block that handles it raises an exception. The delay doubles with each further failure, up to 15
             seconds. Pass 0 to turn the delays off. A queue with a `backoff` setting always uses that setting instead.
-            By default, the delays begin at a message's sixth failure, with 0.1 seconds. The default delays do not apply
-            to a queue that has `attempts_max`. If a message came from `receive_batch`, its default delay is kept
-            shorter than the `wait` of that call.
+            By default, the first delay is one second in a queue that has `attempts_max`. In any other queue, the delays
+            begin at a message's sixth failure, with 0.1 seconds. If a message came from `receive_batch`, its default
+            delay is kept shorter than the `wait` of that call.
 
     Raises:
         ValueError: A URL, the key or `TRIMARAN_STREAM` is malformed, or the CA file does not exist.

@@ -10,11 +10,16 @@ from trimaran.client.nodes import Nodes
 from trimaran.client.options import Duration, milliseconds
 
 IMMEDIATE_RETRIES = 5
-"""If the client has no `failure_delay`, this many failures of a message cause no delay. Later failures do.
+"""In a queue with unlimited attempts, this many failures of a message cause no delay by default. Later failures do.
 
 The first retries are immediate, so that a brief failure, or one in a test, costs no time.
 """
 FIRST_DELAY_S = 0.1
+LIMITED_FIRST_DELAY_S = 1.0
+"""The default delay after the first failure in a queue with `attempts_max`.
+
+With immediate retries, a database that is down for a second would use up the attempts of every waiting message.
+"""
 DELAY_S_MAX = 15.0
 POLL_MARGIN_S = 0.5
 """If the client has no `failure_delay`, a delay is capped at the `wait` of the `receive_batch` call minus this margin.
@@ -68,11 +73,8 @@ class FailureDelays:
         None means that the nack should carry no delay, which leaves the timing to the queue's settings. Raises
         `Unavailable` if the cluster cannot be reached to read those settings.
         """
-        is_default = self._first_s is None
-        first_s = FIRST_DELAY_S if is_default else self._first_s
-        doublings = attempt - 1 - (IMMEDIATE_RETRIES if is_default else 0)
-        limit_s = receive_wait_s - POLL_MARGIN_S if is_default else math.inf
-        if not first_s or doublings < 0 or limit_s <= 0:
+        limit_s = receive_wait_s - POLL_MARGIN_S if self._first_s is None else math.inf
+        if self._first_s == 0 or limit_s <= 0:
             return None
         try:
             settings = await self._settings.read()
@@ -80,7 +82,17 @@ class FailureDelays:
             # Choose no delay. Without the settings, the client cannot tell whether the queue has a `backoff`, which a
             # delay in the nack would override.
             return None
-        if settings.get("backoff") is not None or (is_default and settings.get("attempts_max")):
+        if settings.get("backoff") is not None:
+            return None
+        doublings = attempt - 1
+        if self._first_s is not None:
+            first_s = self._first_s
+        elif settings.get("attempts_max"):
+            first_s = LIMITED_FIRST_DELAY_S
+        elif attempt > IMMEDIATE_RETRIES:
+            first_s = FIRST_DELAY_S
+            doublings -= IMMEDIATE_RETRIES
+        else:
             return None
         doubled_s = math.ldexp(first_s, min(doublings, 20))
         return min(doubled_s, max(first_s, DELAY_S_MAX), limit_s)

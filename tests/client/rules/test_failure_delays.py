@@ -28,7 +28,8 @@ def fail(cluster: Cluster, client: Client, attempts: list[int], **receive: float
     ("option", "settings", "delays_ms"),
     [
         (None, {}, [None, None, None, 100, 200, 15_000, 15_000]),
-        (None, {"attempts_max": 20}, NONE),
+        (None, {"attempts_max": 20}, [1000, 2000, *[15_000] * 5]),
+        (None, {"attempts_max": 20, "backoff": {}}, NONE),
         (None, {"backoff": {}}, NONE),
         (0, {}, NONE),
         (0.5, {"attempts_max": 20}, [500, 1000, 8000, *[15_000] * 4]),

@@ -88,6 +88,12 @@ async def test_retry_defaults_of_a_python_handler_are_those_of_the_code():
     assert second_s == 2 * first_s
     assert defaults("Python") == ["Unlimited", first, "Doubles", duration(longest_s), "None"]
 
+    nodes.request.return_value.document["settings"] = {"attempts_max": 30}
+    chooser = failure_delays.FailureDelays(nodes, "", None)
+    first_s, second_s, *_, longest_s = [await chooser.after(attempt, 3600) for attempt in range(1, 30)]
+    assert second_s == 2 * first_s
+    assert defaults("`attempts_max`") == ["That limit", duration(first_s), "Doubles", duration(longest_s), "None"]
+
 
 def test_retry_timeouts_of_requests_are_those_of_the_code():
     typescript_s = typescript_ms("settings.ts", r"options.retryTimeoutMs \?\?") / 1000
