@@ -1,4 +1,4 @@
-"""Follows deploy.md and the restore of backup.md under real systemd. `make test-containers` runs this file."""
+"""Follows deploy.md, workers.md and the restore of backup.md under systemd. `make test-containers` runs this file."""
 
 import json
 import re
@@ -28,12 +28,12 @@ CREATE_KEY = commands("deploy.md", "4. Create the admin key", "keys create")
 SHOW_CLUSTER = commands("deploy.md", "4. Create the admin key", "export")
 CREATE_APPLICATION = commands("deploy.md", "5. Connect an application", "keys create")
 TRY_APPLICATION = commands("deploy.md", "5. Connect an application", "APP_ID")
-INSTALL_WORKER = commands("deploy.md", "6. Run the workers", "useradd")
-PREPARE_WORKER = commands("deploy.md", "6. Run the workers", "keys create")
-START_WORKER = commands("deploy.md", "6. Run the workers", "systemctl")
 USE_CREDENTIAL = commands("deploy.md", "Keep the storage key in a credential")
 ENABLE_BACKUPS = commands("deploy.md", "Backups")
 assert PERFORMED.issuperset(instructions("deploy.md")), "testing.md says that the tests run all its blocks"
+
+WORKER_BLOCKS = code_blocks((ROOT / "docs/use/workers.md").read_text())
+APPLY_QUEUES, CREATE_KEYS, INSTALL_WORKER, START_WORKER, *_ = (b.text for b in WORKER_BLOCKS if b.language == "sh")
 
 INIT_WITH_SEAL_KEY = commands("backup.md", "Restore a cluster", "init")
 RESTORE_FIRST = commands("backup.md", "Restore a cluster", "--at")
@@ -142,7 +142,7 @@ def test_systemd_gives_up_on_an_invalid_storage_key_and_waits_for_a_missing_one(
 
 
 def test_worker_unit_runs_tasks_with_the_least_key_and_lets_them_finish_at_a_stop(cluster):
-    shop = code_blocks((ROOT / "docs/use/workers.md").read_text())[0].text + SLOW_TASK
+    shop = WORKER_BLOCKS[0].text + SLOW_TASK
     source = cluster.home / "application"
     source.mkdir()
     for folder in (source, cluster.home):
@@ -153,8 +153,10 @@ def test_worker_unit_runs_tasks_with_the_least_key_and_lets_them_finish_at_a_sto
     cluster.placeholders["<application-url>"] = "/srv/shop"
     cluster.run(f"{CREATE_APPLICATION}trimaran queues purge orders --yes")
 
+    cluster.run(APPLY_QUEUES)
+    cluster.placeholders["WORKER_ID:WORKER_SECRET"] = created_key(cluster.run(CREATE_KEYS))
     cluster.run(INSTALL_WORKER)
-    cluster.placeholders["WORKER_ID:WORKER_SECRET"] = created_key(cluster.run(PREPARE_WORKER))
+    cluster.run('scp "$TRIMARAN_CA" root@10.0.0.4:/etc/shop/')
     cluster.run(START_WORKER)
     cluster.run("python -c 'import shop; shop.ship.enqueue(1)'")
     wait_for_line(cluster, WORKER, "task=ship", f"--unit {WORKER_UNIT}")

@@ -13,7 +13,6 @@ NOT_PERFORMED = {
     ("containers.md", None): "needs a container engine; `make test-containers` runs it",
     ("kubernetes.md", None): "needs Kubernetes; tests/deploy/kubernetes/test_manual.py runs it",
     ("deploy.md", "1. Install"): "changes no cluster; tests/containers/check_systemd.py runs it",
-    ("deploy.md", "6. Run the workers"): "needs systemd; tests/containers/check_systemd.py runs it",
     ("deploy.md", "Backups"): "needs systemd; tests/containers/check_systemd.py runs it",
     ("deploy.md", "Keep the storage key in a credential"): "needs systemd; tests/containers/check_systemd.py runs it",
     ("backup.md", "Restore with a systemd credential"): "needs systemd; tests/containers/check_systemd.py runs it",

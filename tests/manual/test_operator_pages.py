@@ -119,10 +119,8 @@ async def deploy(site: Site) -> None:
     assert "first order" in page.shows("Connect an application", site.run(page.take("Connect an application")))
     assert (await get(site, f"{site.nodes[0].url}/v1/queues"))[0] == 401
     assert json.loads(site.run("trimaran queues show orders --json"))["settings"]["attempts_max"] == 5
-    for heading in (*["Run the workers"] * 3, "credential", "Backups"):  # these need systemd
+    for heading in ("credential", "Backups"):  # these need systemd
         page.take(heading)
-    page.take("Run the workers", "text")  # `prepare_worker` compares it
-    assert "worker started" in page.take("Run the workers", "text")
     assert (await get(site, f"{site.nodes[0].url}/readyz"))[1] == Page("tls.md").take("nginx", "json").strip()
     Page("encryption.md").shows("Check the keys", await encryption_status(site))
     assert not page.unused
@@ -238,11 +236,11 @@ def apply_definitions(site: Site) -> None:
 
 
 def prepare_worker(site: Site) -> None:
-    page = Page("deploy.md")
-    _, prepare = page.take("Run the workers"), page.take("Run the workers")
-    application = code_blocks((ROOT / "docs/use/workers.md").read_text())[0].text
-    (site.home(WORKSTATION) / "shop.py").write_text(application)
-    page.shows("Run the workers", site.run(prepare.partition("scp ")[0]))
+    blocks = code_blocks((ROOT / "docs/use/workers.md").read_text())
+    apply, create_keys, *_ = (block.text for block in blocks if block.language == "sh")
+    (site.home(WORKSTATION) / "shop.py").write_text(blocks[0].text)
+    assert "2 to create, 1 to update" in site.run(apply)
+    assert site.run(create_keys).count("created a key") == 2
 
 
 async def get_purged_queue_back(site: Site) -> None:

@@ -427,12 +427,6 @@ def test_manual_shows_what_the_command_prints(needs):
         assert needs(names["app"], flags) == output
 
 
-def test_manual_installs_a_worker_with_the_commands_that_run_under_systemd():
-    blocks = re.findall(r"# On the worker machine.*?```", read_page("workers.md"), re.DOTALL)
-    assert len(blocks) == 2
-    assert all(block in read_page("deploy.md") for block in blocks), "check_systemd.py runs those of deploy.md"
-
-
 @pytest.mark.slow
 def test_manual_retries_a_failed_job(operator):
     commands = re.findall(r"^trimaran message .*", read_page("workers.md"), re.MULTILINE)
