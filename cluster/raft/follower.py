@@ -197,7 +197,7 @@ class FollowerRole:
         if start is not None:
             self._snapshots.stop()
             raise ConflictError(
-                f"the leader's log begins term {start.term} at entry {start.index}, but other entries are committed here"
+                f"the leader's term {start.term} begins at entry {start.index}, but other entries are committed here"
             )
 
     # --- recovery from data loss (`cluster.raft.voting_eligibility`) --------------------------------------------------

@@ -130,10 +130,19 @@ def test_conflicting_peer_with_same_cluster_id_is_disconnected_without_crash(
 
 
 def write(cluster: ManualCluster, count: int) -> None:
-    """Commit some entries, and wait until the nodes have compacted them."""
-    for _ in range(2):
-        assert all(cluster.serves("n1") for _ in range(count))
-        cluster.run_for(3.0)
+    assert all(cluster.serves("n1") for _ in range(count))
+    cluster.run_for(1.0)  # followers defer applying
+
+
+def write_and_compact(cluster: ManualCluster) -> None:
+    """Start n1 and n2, and let them commit and then discard more entries than n3 has."""
+    for count in (30, 1):
+        cluster.crash(["n1", "n2"])  # a node keeps the entries that it has cached since its start
+        cluster.boot("n1", "n2")
+        write(cluster, count)
+    cluster.run_for(12.0)
+    machines = cluster.world.machines
+    assert all(machines[name].disk.store.first_index > machines["n3"].disk.last_index + 1 for name in ("n1", "n2"))
 
 
 @pytest.mark.parametrize("is_copied_while_running", [False, True])
@@ -160,8 +169,7 @@ def test_nodes_from_disk_snapshots_do_not_overwrite_the_node_that_kept_its_disk(
         monkeypatch.setattr(cluster.oracle, "violate", cluster.violated)
         for name, snapshot in snapshots.items():
             disks[name].revert(snapshot)
-        cluster.boot("n1", "n2")
-        write(cluster, 30)
+        write_and_compact(cluster)
         cluster.boot("n3")
         cluster.run_for(10.0)
         assert disks["n3"].last_index == kept_index
@@ -170,16 +178,16 @@ def test_nodes_from_disk_snapshots_do_not_overwrite_the_node_that_kept_its_disk(
     assert "no process fails" not in cluster.violations
 
 
-def test_node_that_missed_several_terms_installs_a_snapshot() -> None:
+def test_node_that_has_only_missed_several_terms_installs_a_snapshot() -> None:
     cluster = ManualCluster(3)
+    for machine in cluster.world.machines.values():
+        machine.disk.save_chance = 1.0
     with cluster.world.installed():
         cluster.boot("n1", "n2", "n3")
         write(cluster, 5)
-        for _ in range(3):
-            cluster.crash(["n1", "n2"] if cluster.world.machines["n3"].replica is None else ["n1", "n2", "n3"])
-            cluster.boot("n1", "n2")
-            write(cluster, 30)
+        cluster.crash()
+        write_and_compact(cluster)
         cluster.boot("n3")
-        assert cluster.run_until(lambda: cluster.world.machines["n3"].disk.checkpoint_index > 180, 10.0)
+        assert cluster.run_until(lambda: cluster.world.machines["n3"].disk.checkpoint_index > 30, 10.0)
         assert cluster.serves("n3")
         assert not cluster.trouble("n3")

@@ -224,7 +224,8 @@ def test_transaction_sends_nothing_if_its_block_fails_or_loses_the_lease(
                 raise error
 
     assert cluster.gather(work()) == [error if isinstance(error, Abort) else None]
-    assert ([call.kind for call in cluster.calls()], cluster.now_s) == (["receive", kind], min(work_s, 2))
+    writes = [call.kind for call in cluster.calls() if call.kind != "q"]  # a failure also reads the queue's settings
+    assert (writes, cluster.now_s) == (["receive", kind], min(work_s, 2))
     assert all(acks == [{"queue": "q", "receipts": ["r1"]}] for acks in cluster.values("transactions", "acks"))
 
 

@@ -395,7 +395,9 @@ def test_snapshot_progress_survives_receiver_crash(moment_s: float) -> None:
     assert all(m.after >= upto for _, _, _, m in world.sent_log if isinstance(m, SnapshotRequest))
 
 
-def test_snapshot_transfer_survives_leader_change() -> None:
+def test_snapshot_transfer_survives_leader_change(monkeypatch: pytest.MonkeyPatch) -> None:
+    # With rare checkpoints, the source's state may be older than the next leader's log, which takes a second snapshot.
+    monkeypatch.setattr("tests.simulation.engine_world.SAVE_CHANCE", 1.0)
     world, leader, behind, _ = left_behind("abcde", count=100, size=300)
     world.run_until(lambda: bodies_upto(world, behind) > 30)
     world.crash(leader)

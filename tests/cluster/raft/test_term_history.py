@@ -5,7 +5,6 @@ import random
 import pytest
 
 from tests.cluster.raft.exact import follower, open_store
-from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.messages import SnapshotNeeded
 from trimaran.cluster.raft.term_history import TERMS_MAX, TermHistory, TermStart
 from trimaran.storage.log.format import METADATA_BYTES_MAX
@@ -79,9 +78,9 @@ def test_follower_passes_on_the_starts_that_it_skips_with_a_snapshot():
 
 def test_follower_stops_a_snapshot_transfer_at_a_conflict():
     conflicts = []
-    node = follower(on_conflict=lambda name, error: conflicts.append((name, type(error))))
+    node = follower(contradicted=lambda name, cause: conflicts.append(name))
     node.engine.log.advance_commit(2, 2)
     node.tick(("b", SnapshotNeeded(2, 9, 9, ["c", "b"])))
     node.tick(("b", SnapshotNeeded(2, 9, 9, ["c", "b"], term_starts=[TermStart(2, 2, b"a")])))
-    assert conflicts == [("b", ConflictError)]
+    assert conflicts == ["b"]
     assert not node.engine.snapshot_receiver.is_active
