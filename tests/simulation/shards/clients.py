@@ -116,6 +116,8 @@ class Clients:
         for queue in (jobs, done, ordered):
             await self.ask(PutQueue(queue, QueueSettings(fifo=queue == ordered)), is_keyed=True)
             self._last_ids[queue] = 0
+        # After an assignment, a queue's ids continue after those that deleted queues have used in the other shard.
+        self._ordered_ids[ordered] = self._oracle.families[family].model.used_ids.get(ordered, 0)
         await self.ask(PutTopic(f"{family}-events"), is_keyed=True)
         for queue in (jobs, done):
             await self.ask(PutSubscription(f"{family}-events", queue, queue), is_keyed=True)
@@ -192,7 +194,7 @@ class Clients:
             hold = history.delivered(call, label, attempt, asked_s, world.now_s, LEASE_MS / 1000)
             held.append((Claim(reply.outcome.token, message_id, 1), hold))
             if queue.endswith(".fifo"):
-                last_id = self._ordered_ids.get(queue, 0)
+                last_id = self._ordered_ids[queue]
                 if message_id > last_id + 1:
                     self._oracle.violate(FIFO, f"{queue} delivers message {message_id} after {last_id}")
                 self._ordered_ids[queue] = max(last_id, message_id)
