@@ -219,7 +219,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.ROUTES_NOT_FOUND: (
         404,
         "There is no routing record for this message",
-        "Routing records are kept for a day, and for a limited number of publishes: see docs/use/topics.md.",
+        "Use the id that the publish returned. A topic keeps its routing records for a day, or 100,000 publishes.",
     ),
     refusals.STALE_RECEIPT: (
         409,

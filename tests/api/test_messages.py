@@ -225,8 +225,7 @@ async def test_dead_lettered_message_is_found_at_its_new_location(node: Gateway)
     held = await receipts(node, "jobs")
     await ask(node, "POST", "/v1/queues/jobs/nack", {"receipts": held, "reason": "card declined"})
     detail, fate = await _fate(node, 2)
-    assert "moved to queue dead" in detail
-    assert "(card declined), and is message 2 there: ready." in detail
+    assert "(card declined), and is now message 2 of queue dead: ready." in detail
     assert (fate["event"], fate["reason"], fate["state"]) == ("moved", "card declined", "ready")
     assert (await ask(node, "GET", fate["link"]))["dead"]["message_id"] == 2
     reported = await ask(node, "GET", "/v1/queues/jobs/messages/2/history")
@@ -235,7 +234,9 @@ async def test_dead_lettered_message_is_found_at_its_new_location(node: Gateway)
 
     await ask(node, "POST", "/v1/queues/dead/redrive", {})
     node.client.lead()
-    assert [(await _fate(node, 2))[1][name] for name in ("queue", "message_id", "state")] == ["jobs", 4, "ready"]
+    detail, latest = await _fate(node, 2)
+    assert [latest[name] for name in ("queue", "message_id", "state")] == ["jobs", 4, "ready"]
+    assert f"moved at {fate['timestamp']} (card declined), and is now message 4 of queue jobs" in detail
     await ask(node, "DELETE", "/v1/queues/jobs/messages/4")
     assert (await _fate(node, 2))[1]["state"] == "cancelled"
 

@@ -28,7 +28,7 @@ _DESCRIPTIONS = {
         "It was evicted from the full queue{at}",
         f"{_RESEND} To hold more, raise the queue's messages_max or bytes_max.",
     ),
-    history.MOVED: ("It moved to queue {queue}{at}{why}", "GET {path}"),
+    history.MOVED: ("It was moved{at}{why}", "GET {path}"),
     PURGED: ("It was removed when the queue was purged{at}, or earlier", _RESEND),
     FORGOTTEN: (
         "It was acked, or was removed so long ago that the reason is no longer stored",
@@ -59,13 +59,14 @@ def not_found(refusal: Refused, *, grant: Grant, queue: str) -> Problem:
     sentence, remedy = _HIDDEN if is_hidden else _DESCRIPTIONS[final.what]
     at = f" at {timestamp(final.at_ms)}" if final.at_ms else ""
     path = f"/v1/queues/{final.queue}/messages/{final.message_id}"
-    named = {"at": at, "why": f" ({final.why})" if final.why else "", "queue": final.queue, "path": path}
+    named = {"at": at, "why": f" ({final.why})" if final.why else "", "path": path}
     detail = sentence.format_map(named)
-    if final.queue:
-        detail += f", and is message {final.message_id} there: {final.state}"
+    # The time and the reason are those of the first move, but the queue is that of the last.
     if final.state == DELETED:
-        detail = f"{sentence.format_map(named)}, which has been deleted"
+        detail += f", and was last in queue {final.queue}, which has been deleted"
         remedy = _RESEND
+    elif final.queue:
+        detail += f", and is now message {final.message_id} of queue {final.queue}: {final.state}"
     problem.document |= {"detail": f"{detail}.", "remedy": remedy.format_map(named)}
     if final.what != NEVER_SENT:
         problem.document |= {"title": "The message is no longer in the queue", "fate": final_state_out(final)}
