@@ -15,6 +15,7 @@ from trimaran.api.native.overview import flow
 from trimaran.api.native.overview.flow_history import STEP_S, Rates
 from trimaran.api.responses import FlowOut
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.base import wording
 
 WIDTH = 600
 HEIGHT = 100
@@ -62,8 +63,8 @@ _Field = Literal["in_per_s", "out_per_s", "ready", "oldest_ms", "drain_ms"]
 _CHARTS: tuple[tuple[str, dict[str, _Field], list[int], Callable[[float], str]], ...] = (
     ("Per second", {"in": "in_per_s", "out": "out_per_s"}, _ROUND_COUNTS, formatting.amount),
     ("Ready", {"ready": "ready"}, _ROUND_COUNTS, formatting.amount),
-    ("Oldest ready", {"oldest": "oldest_ms"}, _ROUND_TIMES, formatting.span),
-    ("Time to drain", {"drain": "drain_ms"}, _ROUND_TIMES, formatting.span),
+    ("Oldest ready", {"oldest": "oldest_ms"}, _ROUND_TIMES, wording.span),
+    ("Time to drain", {"drain": "drain_ms"}, _ROUND_TIMES, wording.span),
 )
 
 
@@ -95,7 +96,7 @@ async def draw(response: FlowOut, span: str, now_s: int) -> Charts:
     rates = None if in_per_s is None or out_per_s is None else Rates(in_per_s, out_per_s)
     if not samples:
         empty_reason = (
-            f"No samples in this time range yet. This view adds one every {formatting.span(response['step_ms'])}."
+            f"No samples in this time range yet. This view adds one every {wording.span(response['step_ms'])}."
         )
         return Charts(span, rates=rates, empty_reason=empty_reason)
     # A coarse sample has the time of its first measurement. Label every point with the end of its interval.

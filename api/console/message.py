@@ -14,7 +14,7 @@ from trimaran.api.console import message_edits
 from trimaran.api.console.consumers import release
 from trimaran.api.console.display.bodies import format_body
 from trimaran.api.console.display.folding import fold_events
-from trimaran.api.console.display.formatting import clock, error_block, error_line, milliseconds, sentence, span
+from trimaran.api.console.display.formatting import clock, error_block, error_line, milliseconds, sentence
 from trimaran.api.console.preview import read_queue
 from trimaran.api.console.redrive import reason_link
 from trimaran.api.console.selection import is_dead_letter, why_no_retry
@@ -31,6 +31,7 @@ from trimaran.api.responses import (
     ReasonsOut,
     RetriedOut,
 )
+from trimaran.storage.base.wording import span
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.settings import QueueSettings
 

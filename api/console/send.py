@@ -9,7 +9,6 @@ from urllib.parse import quote
 
 from aiohttp import web
 
-from trimaran.api.console.display.formatting import span
 from trimaran.api.console.forms import read_number, require_encodable
 from trimaran.api.console.message import DELAYS, read_settings
 from trimaran.api.console.preview import read_queue
@@ -17,6 +16,7 @@ from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.gateway.tracing import TRACE_ATTRIBUTES
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.responses import CommittedOut, ListedOut, SentOut
+from trimaran.storage.base.wording import span
 
 _CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 """Control characters that a form field does not preserve."""

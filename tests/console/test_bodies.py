@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from trimaran.api.console.display.bodies import DEPTH_MAX, LINES_MAX, SHOWN_BYTES, SHOWN_CHARACTERS, format_body
-from trimaran.api.console.display.formatting import size, span
+from trimaran.api.console.display.formatting import size
+from trimaran.storage.base.wording import span
 
 
 def test_json_body_keeps_number_digits_and_duplicate_members() -> None:

@@ -11,7 +11,7 @@ from tests.api.validated_requests import send
 from tests.console.browser import Browser
 from tests.console.visitor import visited
 from trimaran.api import console
-from trimaran.api.console.display.formatting import span
+from trimaran.storage.base.wording import span
 
 pytestmark = pytest.mark.extended
 

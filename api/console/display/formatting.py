@@ -15,9 +15,8 @@ from markupsafe import Markup
 
 from trimaran.api.input.values import approximate_size
 from trimaran.storage.base.readable import RIGHT_TO_LEFT, readable
-from trimaran.storage.base.wording import counted
+from trimaran.storage.base.wording import counted, span
 
-_UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"))
 _RIGHT_TO_LEFT_PHRASE = re.compile(f"([{RIGHT_TO_LEFT}](?:[ \\xa0\\u200b-\\u200f0-9,.:!?-]{{0,20}}[{RIGHT_TO_LEFT}])*)")
 _FRAME = re.compile(r'([ |]*)  File ".*", line \d')
 """A frame of a Python traceback, and the margin that it has in an exception group."""
@@ -33,23 +32,6 @@ def isolated(text: str) -> Markup:
     """Isolate each phrase in a right-to-left script, so that it cannot reorder the rest of `text`."""
     pieces = _RIGHT_TO_LEFT_PHRASE.split(readable(text, "\t\n"))
     return Markup().join(Markup("<bdi>{}</bdi>").format(each) if at % 2 else each for at, each in enumerate(pieces))
-
-
-def span(milliseconds: float) -> str:
-    """Format a duration with at most its two largest units: 3 d 4 h, 12 min, 40 s."""
-    left = abs(round(milliseconds))
-    parts = []
-    if left < 1000:
-        return f"{left} ms" if left else "0"
-    for size, unit in _UNITS:
-        count, left = divmod(left, size)
-        if count:
-            parts.append(f"{count} {unit}")
-        if count >= 10 or len(parts) == 2:
-            break
-        if parts and not count:
-            break
-    return " ".join(parts)
 
 
 def milliseconds(when: str | int) -> int:

@@ -6,13 +6,12 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from trimaran.api.console.display.formatting import span
 from trimaran.api.responses import BackupStatusOut, QueueOut, ScheduleOut
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.runner import Result, runner
-from trimaran.storage.base.wording import counted
+from trimaran.storage.base.wording import counted, span
 
 LISTED_MAX = 10
 """The number of queues that are named before the confirmation."""
