@@ -47,8 +47,8 @@ CPU_SHARE = 0.1
 DIGEST_TIMEOUT_S = 10.0
 """How long to wait until all replicas have sent their digests of one range of keys.
 
-After this time, the leader moves on to the next range without the missing digests. If the digests that did arrive
-differ, and no digest has a majority, the disagreement is reported.
+After this time, plus twice the time that its own digest took, the leader moves on to the next range without the missing
+digests. If the digests that did arrive differ, and no digest has a majority, the disagreement is reported.
 """
 
 DIGESTS_KEPT = 8
@@ -174,6 +174,7 @@ class Scrub:
         self._digesting: BackgroundRead | None = None
         self._digested_marker = (0, 0)
         self._digested: SpanDigest | None = None
+        self._digest_took_s = 0.0
         self._log_check: BackgroundRead | None = None
         self._log_check_ms = -1
         self._log_checked_ms = -1
@@ -265,6 +266,7 @@ class Scrub:
         self.counters.bytes += digested.bytes
         if index == self._marker_index:
             self._digested = digested
+            self._digest_took_s = now_s - self._marked_s
         if digested is _UNREADABLE or self._name in self._damaged_nodes():
             return
         self._vote(index, pass_ms, self._name, digested.digest, now_s)
@@ -389,10 +391,9 @@ class Scrub:
             return None
         votes = self._votes.get(self._marker_index)
         reported = votes.digests.keys() if votes is not None else set()
-        if (
-            waited_s < DIGEST_TIMEOUT_S
-            and set(self._connected()) & set(self._voters()) - set(self._damaged_nodes()) - reported
-        ):
+        awaited = set(self._connected()) & set(self._voters()) - set(self._damaged_nodes()) - reported
+        # A replica that is still reading skips the next span. On busy machines, every replica's read is slow.
+        if awaited and waited_s < DIGEST_TIMEOUT_S + 2 * self._digest_took_s:
             return None
         return _Marker(marker.pass_ms, digested.next_key).encode()
 

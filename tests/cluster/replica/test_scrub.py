@@ -368,3 +368,33 @@ def test_scrub_pass_is_not_missed_by_a_follower_that_reads_a_span_of_the_previou
     cluster.run(0.5)
     requested_ms = cluster.replicas[cluster.leader].parts.scrub.counters.began_ms
     assert [replica.parts.scrub.counters.began_ms for replica in cluster.replicas.values()] == [requested_ms] * 3
+
+
+class SlowRead(MemoryRead):
+    def __init__(self, read: MemoryRead, cluster: MemoryCluster, delay_s: float) -> None:
+        super().__init__(read.result)
+        self._cluster, self._ready_s = cluster, cluster.now_s + delay_s
+
+    @property
+    def ready(self) -> bool:
+        return self._cluster.now_s >= self._ready_s
+
+
+@pytest.mark.slow
+def test_scrub_on_busy_machines_reads_every_span_on_every_replica(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Even the leader needs longer for a span than the timeout for a missing digest."""
+    monkeypatch.setattr(scrub, "DIGEST_TIMEOUT_S", 0.5)
+    cluster = filled(ScrubSettings(interval_ms=0))
+    spans = {name: [] for name in cluster.names}
+    for name, store in cluster.stores.items():
+
+        def start_digest(span, pace, name=name, start=store.start_digest):
+            spans[name].append(span)
+            return SlowRead(start(span, pace), cluster, 0.6 if name == cluster.leader else 0.9)
+
+        monkeypatch.setattr(store, "start_digest", start_digest)
+    cluster.replicas[cluster.leader].parts.scrub.request_pass()
+    cluster.run(15.0)
+    assert len(spans[cluster.leader]) > 3
+    assert all(read == spans[cluster.leader] for read in spans.values())
+    assert passes(cluster) == {1}
