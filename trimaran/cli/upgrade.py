@@ -210,7 +210,10 @@ def finish(
     if obstacle := _obstacle(found):
         raise CommandError(obstacle)
     if possible > level:
-        confirm(f"After this, releases below level {possible} cannot run in this cluster.", yes=yes)
+        warning = f"After this, releases below level {possible} cannot run in this cluster."
+        if level < UNLIMITED_RETENTION_LEVEL <= possible and not keep_retention:
+            warning += " The next step offers to end the old default retention of 14 days; --yes accepts that too."
+        confirm(warning, yes=yes)
         level = client.request("PUT", "/v1/cluster/level", {"level": possible}, returns=LevelOut)["level"]
     changed = _end_old_retention(client, keep=keep_retention, yes=yes) if level >= UNLIMITED_RETENTION_LEVEL else []
     return Result({"level": level, "changed_queues": changed}, f"level {level}")
