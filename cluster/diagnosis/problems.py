@@ -103,7 +103,7 @@ def find_problems(
     for node in nodes:
         behind = 0 if node.held_index is None else shard.commit_index - node.held_index
         if node.reachable and node.not_ready_reason is not None and (is_served or shard.leader is not None):
-            yield finding("node-unfit", f"{node.name}: {node.trouble}", node=node.name)
+            yield finding("node-unfit", f"{node.name}: {node.trouble}", node=node.name, has_conflict=node.has_conflict)
         elif node.copy_percent is not None:
             what = f"{node.name} is receiving a snapshot: {node.copy_percent} % done"
             yield finding("node-copying", what, node=node.name)

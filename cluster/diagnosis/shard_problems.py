@@ -106,6 +106,6 @@ def _find_unready(shard: ShardStatus, replica: NodeStatus) -> Iterator[Finding]:
     if not replica.reachable:
         yield report(f"{what} unreachable", is_unreachable=True)
     elif replica.not_ready_reason is not None:
-        yield report(f"{what} not ready: {replica.trouble}")
+        yield report(f"{what} not ready: {replica.trouble}", has_conflict=replica.has_conflict)
     elif behind > BEHIND_ENTRIES:
         yield report(f"{what} behind by {behind} log entries", is_behind=True)

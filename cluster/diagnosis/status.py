@@ -7,6 +7,7 @@ from typing import Literal
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from trimaran.cluster.network.admission import CONFLICTING_HISTORIES
 from trimaran.cluster.network.wire import ScrubReport
 from trimaran.storage.levels import LEVEL_MIN, LEVEL_SERVED
 
@@ -33,6 +34,11 @@ class NodeStatus(msgspec.Struct, frozen=True):
     release: str | None = None
     level_max: int | None = None
     shortage: str | UnsetType = UNSET
+
+    @property
+    def has_conflict(self) -> bool:
+        """Whether the member is not ready because its log conflicts with that of the others."""
+        return CONFLICTING_HISTORIES in (self.trouble or "")
 
     @property
     def not_ready_reason(self) -> str | None:

@@ -31,6 +31,9 @@ from trimaran.cluster.raft.names import node_of
 from trimaran.storage.levels import LAST_RELEASE, LEVEL_MAX, LEVEL_MIN, LEVEL_SERVED
 from trimaran.storage.records.key_record import KeyPolicy
 
+CONFLICTING_HISTORIES = "conflicting histories"
+"""The words by which `doctor` and the manual recognise the refusal of a peer whose committed entries differ."""
+
 
 class Refusal(NamedTuple):
     """The reason why a peer is refused. `removed`: its name was removed from the cluster, so the refusal is

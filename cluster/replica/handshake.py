@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Mapping
 import msgspec
 import structlog
 
-from trimaran.cluster.network.admission import LocalView, Refusal, refuse
+from trimaran.cluster.network.admission import CONFLICTING_HISTORIES, LocalView, Refusal, refuse
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.network.sockets import REDIAL_S
@@ -198,7 +198,7 @@ class Handshake:
         """
         _log.error("disconnecting peer: its log or term conflicts with ours", peer=node, cause=cause)
         refusal = Refusal(
-            f"{node} and {self._node} have conflicting histories. Acknowledged messages are at stake: stop the node "
+            f"{node} and {self._node} have {CONFLICTING_HISTORIES}. Acknowledged messages are at stake: stop the node "
             "that is left out, keep its data, which may be their only copy, and follow the manual's Recovery page "
             f"({cause})"
         )

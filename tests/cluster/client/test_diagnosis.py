@@ -191,6 +191,18 @@ async def test_node_whose_replica_is_cut_off_reports_no_outage_while_its_gateway
     assert [(each.code, each.node) for each in router.problems()] == [("node-unfit", "n1")]
 
 
+@pytest.mark.parametrize("shard", [0, 1])
+@pytest.mark.parametrize("has_conflict", [False, True])
+async def test_node_with_a_conflicting_history_is_to_be_stopped_and_kept(
+    router: OfflineRouter, shard: int, has_conflict: bool
+) -> None:
+    reason = "n1 and n3 have conflicting histories" if has_conflict else "no leader is known"
+    router.report(REPLICAS[shard][2], not_ready_reason=reason)
+    problem = only(router, "warning")
+    assert (f"Stop {problem.node}, and keep its data" in problem.remedy) == has_conflict
+    assert ("within a few minutes" in problem.remedy) != has_conflict
+
+
 async def test_removed_node_says_so(router: OfflineRouter) -> None:
     router.report("n1", **LEADERLESS, is_removed=True)
     assert only(router).code == "node-removed"
