@@ -137,7 +137,8 @@ class GrowthRun(Run):
         for _ in range(ADDED_NODES):
             self._report(f"{await fleet.add_member()} was added")
         await self._await_links(fleet)
-        goal = {"kind": "balance", "shards": self.rng.choice(SHARDS), "sample_ms": 1000}
+        # By default, each shard would get five replicas, and the cluster could not shrink to three nodes again.
+        goal = {"kind": "balance", "shards": self.rng.choice(SHARDS), "replicas": 3, "sample_ms": 1000}
         await self._reach(fleet, load, goal, BALANCE_SHARE * self.plan.seconds)
         placement = await self._placement(fleet)
         assert {node for nodes in placement.values() for node in nodes} == set(fleet.nodes), placement
