@@ -9,6 +9,8 @@ A *pass* reads everything once, at a limited rate. It starts every `interval_ms`
   its digest to all others. The leader starts the next span where its own span ended.
 * *The log* and the replica's local metadata are verified by each replica independently, at the first marker of a pass.
 
+A replica counts a pass only if it has read every span. One that restarts or falls behind meanwhile waits for the next.
+
 A replica that finds a bad checksum marks itself as damaged. Among digests, the one that a majority of the voters has is
 correct, and a replica with a different one concludes that it must be repaired (`cluster.replica.reset`). Without a
 majority no replica is repaired, and every replica reports the disagreement. A replica that is known to be damaged has
@@ -44,12 +46,14 @@ SPAN_RECORDS = 20_000
 CPU_SHARE = 0.1
 """Fraction of one core that a scrub may use."""
 
-DIGEST_TIMEOUT_S = 10.0
-"""How long to wait until all replicas have sent their digests of one range of keys.
+SPAN_TIMEOUT_S = 120.0
+"""How long the leader waits for a replica's digest of a span. It then finishes the pass without that replica.
 
-After this time, plus twice the time that its own digest took, the leader moves on to the next range without the missing
-digests. If the digests that did arrive differ, and no digest has a majority, the disagreement is reported.
+A span takes about three seconds on an idle machine, and many times as long on a busy one.
 """
+
+DIGEST_TIMEOUT_S = 10.0
+"""How long differing digests without a majority wait for the missing ones, before the disagreement is reported."""
 
 DIGESTS_KEPT = 8
 """Number of undisputed markers, and of disputed ones, whose digests are kept. Replicas may be this many spans apart."""
@@ -172,9 +176,11 @@ class Scrub:
         """When this replica started its work on each unfinished scrub pass. Used only to log the pass's duration."""
         self._has_new_marker = False
         self._digesting: BackgroundRead | None = None
-        self._digested_marker = (0, 0)
         self._digested: SpanDigest | None = None
-        self._digest_took_s = 0.0
+        self._has_read_earlier_spans = False
+        """Whether this replica has read all spans of the pass that precede the last marker."""
+        self._overdue_nodes: set[str] = set()
+        """The replicas for which the leader no longer waits in this pass."""
         self._log_check: BackgroundRead | None = None
         self._log_check_ms = -1
         self._log_checked_ms = -1
@@ -198,7 +204,13 @@ class Scrub:
         """Record an applied marker. No further entry is applied in this transaction."""
         self._store.set_meta("scrub", payload)
         self._store.request_checkpoint()  # the digest reads a checkpoint, which must be at exactly this index
-        self._marker = _decode(payload)
+        marker = _decode(payload)
+        if not marker.start:
+            self._has_read_earlier_spans = True
+            self._overdue_nodes.clear()
+        elif marker != self._marker and self._digested is None:
+            self._has_read_earlier_spans = False
+        self._marker = marker
         self._marker_index = index
         self._digested = None
         self._format = format_of(read_level(self._store))
@@ -230,12 +242,9 @@ class Scrub:
         assert self._marker is not None
         self._marked_s = now_s
         self._joined_s.setdefault(self._marker.pass_ms, now_s)
-        if self._digesting is not None and self._digested_marker[1] != self._marker.pass_ms:
-            self._digesting.close()  # the leader starts a pass without waiting for the last digests of the previous one
-            self._digesting = None
-        if self._digesting is None:
-            self._digesting = self._store.start_digest(Span(self._marker.start, SPAN_RECORDS), self._pace)
-            self._digested_marker = (self._marker_index, self._marker.pass_ms)
+        if self._digesting is not None:
+            self._digesting.close()
+        self._digesting = self._store.start_digest(Span(self._marker.start, SPAN_RECORDS), self._pace)
 
     @property
     def is_reading(self) -> bool:
@@ -261,15 +270,14 @@ class Scrub:
     def _poll_digest(self, now_s: float) -> None:
         if (digested := self._result(self._digesting)) is None:
             return
+        assert self._marker is not None
         self._digesting = None
-        index, pass_ms = self._digested_marker
+        self._digested = digested
         self.counters.bytes += digested.bytes
-        if index == self._marker_index:
-            self._digested = digested
-            self._digest_took_s = now_s - self._marked_s
         if digested is _UNREADABLE or self._name in self._damaged_nodes():
             return
-        self._vote(index, pass_ms, self._name, digested.digest, now_s)
+        index = self._marker_index
+        self._vote(index, self._marker.pass_ms, self._name, digested.digest, now_s)
         # If the marker has no votes, it is too old for its digests to be compared.
         if index in self._votes:
             for node in self._connected():
@@ -290,10 +298,10 @@ class Scrub:
             self._log_check_ms = self._marker.pass_ms
 
     def _count_finished_pass(self, now_ms: int, now_s: float) -> None:
-        """Count the pass as finished on this node once both the last span and the log have been read."""
+        """Count the pass as finished on this node once all spans and the log have been read."""
         marker = self._marker
         digested = self._digested
-        if marker is not None and digested is not None and not digested.next_key:
+        if marker is not None and digested is not None and not digested.next_key and self._has_read_earlier_spans:
             self._state_checked_ms = marker.pass_ms
         pass_ms = min(self._state_checked_ms, self._log_checked_ms)  # the next pass may have begun meanwhile
         if pass_ms >= 0 and self.counters.began_ms != pass_ms:
@@ -391,10 +399,10 @@ class Scrub:
             return None
         votes = self._votes.get(self._marker_index)
         reported = votes.digests.keys() if votes is not None else set()
-        awaited = set(self._connected()) & set(self._voters()) - set(self._damaged_nodes()) - reported
-        # A replica that is still reading skips the next span. On busy machines, every replica's read is slow.
-        if awaited and waited_s < DIGEST_TIMEOUT_S + 2 * self._digest_took_s:
+        awaited = set(self._connected()) - set(self._damaged_nodes()) - self._overdue_nodes - reported
+        if awaited and waited_s < SPAN_TIMEOUT_S:
             return None
+        self._overdue_nodes |= awaited
         return _Marker(marker.pass_ms, digested.next_key).encode()
 
     def proposed(self, index: int, payload: bytes) -> None:

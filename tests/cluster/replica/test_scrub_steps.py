@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 from tests.cluster.replica.fakes import Fake, Mail, calls, table
 from trimaran.cluster.raft.journal import MARK_KIND
 from trimaran.cluster.raft.messages import Digest
-from trimaran.cluster.replica.scrub import DIGESTS_KEPT, Scrub, ScrubCounters, ScrubSettings
+from trimaran.cluster.replica.scrub import DIGESTS_KEPT, SPAN_TIMEOUT_S, Scrub, ScrubCounters, ScrubSettings
 from trimaran.storage.base.digests import SpanDigest
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.formats import FORMAT_MAX, FORMAT_MIN
@@ -90,12 +90,13 @@ def test_scrub_verdict_needs_a_majority_of_healthy_voters_and_is_logged_once(vot
 
 @table(
     "heard, damaged, due_s",
-    all_voters=("bc", "", 102),
-    one_damaged=("b", "c", 102),
-    one_silent=("b", "", 110),
-    itself_damaged=("", "a", 110),
+    all_replicas=("bcd", "", 102),
+    one_damaged=("bd", "c", 102),
+    silent_voter=("bd", "", 100 + SPAN_TIMEOUT_S),
+    silent_learner=("bc", "", 100 + SPAN_TIMEOUT_S),
+    itself_damaged=("", "a", 100 + SPAN_TIMEOUT_S),
 )
-def test_next_span_waits_for_the_rate_limit_and_the_digests_of_healthy_voters(heard, damaged, due_s):
+def test_next_span_waits_for_the_rate_limit_and_the_digests_of_healthy_replicas(heard, damaged, due_s):
     scrub = Rig(damaged=damaged)
     assert scrub.due(1100, 200) is None
     scrub.end(scrub.spans[0], b"k")
@@ -117,13 +118,20 @@ def test_proposed_marker_and_requested_pass_end_with_the_leadership():
     assert (scrub.due(1100, 200), scrub.due(1500, 200)) == (None, marker(1500))
 
 
-@table("pass_ms, closed, due", same_pass=(1000, [False], marker(1000, b"k")), next_pass=(2000, [True, False], None))
-def test_slow_digest_is_abandoned_only_for_a_new_pass(pass_ms, closed, due):
+@table(
+    "pass_ms, key, passes",
+    next_span=(1000, b"k", 0),
+    repeated_span=(1000, b"", 1),
+    next_pass=(2000, b"", 1),
+)
+def test_new_marker_replaces_a_slow_digest_and_a_skipped_span_forfeits_the_pass(pass_ms, key, passes):
     scrub = Rig()
-    scrub.mark(6, pass_ms, b"k")
+    scrub.mark(6, pass_ms, key)
     scrub.verify_log()
-    scrub.end(scrub.spans[0])
-    assert ([read.is_closed for read in scrub.spans], len(scrub.checks), scrub.due(1100, 200)) == (closed, 1, due)
+    assert ([read.is_closed for read in scrub.spans], len(scrub.checks)) == ([True, False], 1)
+    scrub.end(scrub.spans[1])
+    scrub.end(scrub.checks[0])
+    assert scrub.counters.passes == passes
 
 
 @table(
