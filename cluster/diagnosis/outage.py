@@ -103,6 +103,8 @@ class Outage(NamedTuple):
         facts |= {"running": _list(each.name for each in up), "running_errors": describe_troubles(up)}
         if outdated := [each.name for each in self.voters if each.is_outdated]:
             return facts | {"outdated": _list(outdated)}  # they have their data, so no recovery is needed
+        if conflicting := [each for each in self.voters if each.has_conflict]:
+            return facts | {"conflict": describe_troubles(conflicting[:1])}  # the others may be serving
         if self._is_founding and self.down:
             return facts | {"founders": _list(self.down)}
         return facts | (self._recovery(has_shards) if self.missing_votes else self._election())

@@ -203,6 +203,21 @@ async def test_node_with_a_conflicting_history_is_to_be_stopped_and_kept(
     assert ("within a few minutes" in problem.remedy) != has_conflict
 
 
+@pytest.mark.parametrize("shard", [0, 1])
+@pytest.mark.parametrize("has_conflict", [False, True])
+async def test_node_that_is_left_out_by_a_conflict_is_offered_no_forced_recovery(
+    router: OfflineRouter, shard: int, has_conflict: bool
+) -> None:
+    """The other nodes refuse it, but they may be serving. A recovery would found a second cluster."""
+    own, *others = REPLICAS[shard]
+    reason = "n1 and n2 have conflicting histories" if has_conflict else "no leader is known"
+    router.stop(*others)
+    router.report(own, **LEADERLESS | {"not_ready_reason": reason})
+    problem = only(router)
+    assert ("recover --data" in problem.remedy) != has_conflict
+    assert ("#conflicting-histories" in problem.remedy) == has_conflict
+
+
 async def test_removed_node_says_so(router: OfflineRouter) -> None:
     router.report("n1", **LEADERLESS, is_removed=True)
     assert only(router).code == "node-removed"
