@@ -24,6 +24,8 @@ KEY_MARKER = "key-"
 DAMAGED_FOLDER = "damaged"
 """Name of the folder to which a damaged store is moved."""
 _MADV_DONTNEED = 4
+_WRITE_AND_WAIT = 7
+"""All three flags of `sync_file_range`."""
 _COPYING_ON_WRITE = {0x9123683E: "btrfs", 0x2FC12FC1: "zfs", 0xCA451A4E: "bcachefs"}
 """Copy-on-write file systems, by the magic number that `statfs` reports."""
 
@@ -85,6 +87,16 @@ def sync_directory(path: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def write_back(descriptor: int, offset: int, size: int) -> None:
+    """Write a range of a file from the page cache to the disk, and wait for that. It does not make the range durable.
+
+    Otherwise the kernel writes a large file in one burst, and every sync on that disk waits until the burst is over.
+    """
+    sync_file_range = ctypes.CDLL(None, use_errno=True).sync_file_range
+    if sync_file_range(descriptor, ctypes.c_int64(offset), ctypes.c_int64(size), _WRITE_AND_WAIT):
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def sync_tree(directory: Path) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from trimaran.storage.base.background import LONG_STEP_BYTES, UNTHROTTLED, BackgroundTask, Pause, in_steps
-from trimaran.storage.base.disk import UnusableError, free_bytes, sync_directory
+from trimaran.storage.base.disk import UnusableError, free_bytes, sync_directory, write_back
 from trimaran.storage.base.protocols import BodyBatch, DamageError, SnapshotError, SnapshotInstaller, StorageFailure
 from trimaran.storage.database import formats
 from trimaran.storage.database.checksums import codec_for
@@ -165,6 +165,8 @@ class DiskSnapshotInstaller(SnapshotInstaller):
         while self._offset < end:
             self._offset += self._run(lambda: os.pwrite(self._descriptor, stored[self._offset - end :], self._offset))
         self._offset = offset + len(data)
+        if end // READ_BYTES > offset // READ_BYTES:
+            self._run(lambda: write_back(self._descriptor, 0, end))
 
     def check(self, applied: tuple[int, int]) -> None:
         if self._descriptor < 0 or self._offset != self._size or not self._trailer.is_valid:
@@ -228,7 +230,7 @@ class DiskSnapshotInstaller(SnapshotInstaller):
             if values.key_id != self._state.tables.values.key_id:
                 self._convert(snapshot, path, pause)
             with path.open("rb") as file:
-                # The file may have gigabytes. Sync it in the background now, so that `finish` has little left to sync.
+                # Sync the file in the background now, so that `finish` has little left to sync.
                 os.fsync(file.fileno())
         except (Error, DamageError, UnusableError) as error:
             raise ValueError(f"the snapshot is damaged or incompatible: {error}") from error

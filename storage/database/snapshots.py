@@ -20,7 +20,7 @@ from isal.isal_zlib import crc32
 
 from trimaran.storage.base.background import UNTHROTTLED, BackgroundTask, Pause
 from trimaran.storage.base.cipher import KEY_BYTES
-from trimaran.storage.base.disk import free_bytes
+from trimaran.storage.base.disk import free_bytes, write_back
 from trimaran.storage.base.protocols import Snapshot, SnapshotError, StorageFailure
 from trimaran.storage.database.lmdb_tables import (
     Tables,
@@ -123,6 +123,7 @@ class SnapshotFile(Snapshot):
                 checksum = offset = 0
                 while data := os.pread(file.fileno(), READ_BYTES, offset):
                     checksum = crc32(data, checksum)
+                    write_back(file.fileno(), offset, len(data))
                     offset += len(data)
                     pause(len(data))
                 self._file_bytes = offset

@@ -8,6 +8,7 @@ import atexit
 import functools
 import gc
 import os
+import resource
 import select
 import sys
 import time
@@ -138,11 +139,21 @@ def stalls(module):
     """Log each long delay of the event loop. The product only counts it in a histogram, which a restart clears."""
     import structlog
 
-    probe = module.ProcessMeter._probe
+    probe, before = module.ProcessMeter._probe, {}
+
+    def usage():
+        with open("/proc/thread-self/schedstat") as file:
+            running_ns, runnable_ns, _ = map(int, file.read().split())
+        faults = resource.getrusage(resource.RUSAGE_THREAD).ru_majflt
+        return {"running_ms": running_ns // 1_000_000, "runnable_ms": runnable_ns // 1_000_000, "page_reads": faults}
 
     def logged(self):
+        now = usage()
         if (lag_s := self._loop.time() - self._due_s) >= STALL_S:
-            structlog.get_logger().warning("the event loop stalled", seconds=round(lag_s, 1))
+            # The rest of the time was spent on waiting for the disk or the GIL.
+            spent = {name: now[name] - value for name, value in before.items()}
+            structlog.get_logger().warning("the event loop stalled", seconds=round(lag_s, 1), **spent)
+        before.update(now)
         probe(self)
 
     module.ProcessMeter._probe = logged
