@@ -24,9 +24,14 @@ def run_steps(kind: str, victim: str, seed: int, only: str = "") -> list[tuple[P
         if pipe is not None or only not in step:
             return
         faulty, (reader, writer) = at_step(kind, step, victim, seed), os.pipe()
+        loop = run.world.scheduler.running
+        task = asyncio.current_task(loop)
         if (child := os.fork()) == 0:
             pipe, run.world.plan = writer, faulty
-            asyncio._set_running_loop(run.world.scheduler.running)  # asyncio forgets it in a forked process
+            # In a forked process, asyncio forgets the running loop and task.
+            asyncio._set_running_loop(loop)
+            if task is not None:
+                asyncio._enter_task(loop, task)
             return
         os.close(writer)
         with os.fdopen(reader, "rb") as file:

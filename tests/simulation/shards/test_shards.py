@@ -44,8 +44,9 @@ def test_changes_survive_random_faults(seed: int) -> None:
 
 
 @pytest.mark.extended
-def test_a_run_that_is_forked_at_its_step_equals_the_run_of_its_plan() -> None:
-    (plan, forked), (_, unharmed) = run_steps("enable", "learners", 0, only="fenced 2")
+@pytest.mark.parametrize("step", ["fenced 2", "request Fence"], ids=["in a callback", "in a task"])
+def test_a_run_that_is_forked_at_its_step_equals_the_run_of_its_plan(step: str) -> None:
+    (plan, forked), (_, unharmed) = run_steps("enable", "learners", 0, only=step)
     assert forked == run_plan(plan)
     assert (forked.check, unharmed.check) == (None, None)
     assert forked.totals["faults: crash"] == 1
