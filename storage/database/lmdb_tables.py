@@ -73,7 +73,8 @@ def open_tables(path: Path, map_bytes: int, *, shared: bool, values: ValueCodec 
         max_dbs=3,  # a format-2 store has a third database
         max_spare_txns=1,
         mode=0o600,
-        readahead=False,  # access is random, and the state may be much larger than memory
+        # Access to a store is random, and its state may be much larger than memory. A single file is read in order.
+        readahead=not shared,
         sync=True,
         metasync=True,
         **engine,

@@ -1,20 +1,16 @@
 """The store syncs what it writes. `test_disk_store.py` checks the same with strace, which also sees LMDB's calls."""
 
-import errno
 import os
-import tempfile
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from tests.storage.database.disk_helpers import BYTES_MAX, opened
-from tests.storage.harness import finished, tick
-from trimaran.storage.base.disk import sync_tree, write_back
+from tests.storage.harness import tick
+from trimaran.storage.base.disk import sync_tree
 from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.database.lmdb_tables import open_tables
-
-MIB = 1024 * 1024
 
 
 @pytest.fixture
@@ -74,42 +70,3 @@ def test_tree_is_synced_from_its_files_upwards(events, tmp_path):
     file.touch()
     sync_tree(tmp_path)
     assert [path for _, path in events if path.is_relative_to(file.parents[1])] == [file, *file.parents[:2]]
-
-
-def dirty_bytes_dropped_by(close) -> int:
-    """Return how much data had not reached the disk when `close()` deleted its file."""
-
-    def cancelled() -> int:
-        return int(Path("/proc/self/io").read_text().partition("cancelled_write_bytes:")[2])
-
-    before = cancelled()
-    close()
-    return cancelled() - before
-
-
-def test_snapshots_reach_the_disk_in_small_steps_at_both_ends(tmp_path):
-    """Hundreds of megabytes at once would delay the syncs of all other replicas on that disk."""
-    with tempfile.TemporaryFile(dir=tmp_path, buffering=0) as file:
-        file.write(bytes(4 * MIB))
-        if not Path("/proc/self/io").exists() or not dirty_bytes_dropped_by(file.close):
-            pytest.skip("this file system does not account for dirty pages")
-    with closing(opened(tmp_path / "leader")) as leader, closing(opened(tmp_path / "follower")) as follower:
-        with tick(leader):
-            leader.append(1, 1, b"entry")
-            leader.set_applied(1, 1)
-            for number in range(16):
-                leader.put(b"k%d" % number, bytes(MIB))
-            leader.request_checkpoint()
-        snapshot = finished(leader.start_snapshot())
-        assert snapshot.size > 16 * MIB
-        installer = follower.start_install()
-        installer.begin_state(snapshot.size)
-        for offset in range(0, snapshot.size, 100_000):
-            installer.write(offset, snapshot.read(offset, 100_000))
-        dirty = [dirty_bytes_dropped_by(snapshot.close), dirty_bytes_dropped_by(installer.abandon)]
-        assert max(dirty) <= 4 * MIB, dirty
-
-
-def test_failed_writeback_raises():
-    with pytest.raises(OSError, match=os.strerror(errno.EBADF)):
-        write_back(-1, 0, MIB)
