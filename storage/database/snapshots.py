@@ -13,6 +13,7 @@ from __future__ import annotations
 import errno
 import os
 import tempfile
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -32,6 +33,7 @@ _EXHAUSTED = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, errno.ENFIL
 READ_BYTES = 1024 * 1024
 CHECKSUM_BYTES = 4
 _PAGE_BYTES_MIN = 4096
+_POLL_S = 0.005
 
 
 class Trailer:
@@ -98,13 +100,30 @@ def start_snapshot(tables: Tables, directory: Path, reserve_bytes: int) -> Snaps
     return SnapshotFile(directory, (checkpoint.index, checkpoint.term), fill, tables.values.state_key)
 
 
+def _follow(copy: BackgroundTask[None], descriptor: int, pause: Pause) -> tuple[int, int]:
+    """Write a file back to the disk while `copy` appends to it. Return its size and its checksum."""
+    checksum = offset = 0
+    while True:
+        is_complete = copy.ready
+        if not is_complete and os.fstat(descriptor).st_size < offset + READ_BYTES:
+            time.sleep(_POLL_S)
+            pause(0)
+        elif data := os.pread(descriptor, READ_BYTES, offset):
+            checksum = crc32(data, checksum)
+            write_back(descriptor, offset, len(data))
+            offset += len(data)
+            pause(len(data))
+        else:
+            return offset, checksum
+
+
 class SnapshotFile(Snapshot):
     """A `Snapshot` in an unnamed file, which disappears when the process exits."""
 
     def __init__(
         self, directory: Path, applied: tuple[int, int], fill: Callable[[int], None], state_key: bytes
     ) -> None:
-        """Start creating the snapshot. `fill` is called in a thread to write it to a descriptor."""
+        """Start creating the snapshot. `fill` is called in a thread to append it to a descriptor."""
         self._directory = directory
         self._applied = applied
         self._fill = fill
@@ -119,17 +138,14 @@ class SnapshotFile(Snapshot):
         """Write the file, and return the snapshot's size in bytes."""
         try:
             with tempfile.TemporaryFile(dir=self._directory, buffering=0) as file:
-                self._fill(file.fileno())
-                checksum = offset = 0
-                while data := os.pread(file.fileno(), READ_BYTES, offset):
-                    checksum = crc32(data, checksum)
-                    write_back(file.fileno(), offset, len(data))
-                    offset += len(data)
-                    pause(len(data))
-                self._file_bytes = offset
+                copy = BackgroundTask("store-copy", lambda _: self._fill(file.fileno()), UNTHROTTLED)
+                try:
+                    self._file_bytes, checksum = _follow(copy, file.fileno(), pause)
+                finally:
+                    copy.join()
                 self._trailer = _encode_trailer(checksum, self._state_key)
                 self._descriptor = os.dup(file.fileno())
-                return offset + len(self._trailer)
+                return self._file_bytes + len(self._trailer)
         finally:
             if self._is_closed:
                 self._close_file()

@@ -4,6 +4,7 @@ import errno
 import os
 import resource
 import tempfile
+import threading
 from contextlib import closing
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import pytest
 from tests.storage.database.disk_helpers import opened
 from tests.storage.harness import checked, finished, tick, transfer_bodies
 from trimaran.storage.base.disk import write_back
+from trimaran.storage.database import snapshots
 
 MIB = 1024 * 1024
 STATE_BYTES = 16 * MIB
@@ -56,6 +58,21 @@ def test_snapshot_reaches_the_disk_in_small_steps_at_both_ends(transferred):
     snapshot, installer = transferred
     assert dirty_bytes_dropped_by(snapshot.close) < STATE_BYTES / 4
     assert dirty_bytes_dropped_by(installer.abandon) < STATE_BYTES / 4
+
+
+def test_snapshot_is_written_back_while_a_slow_copy_still_runs(tmp_path, monkeypatch):
+    is_written_back = threading.Event()
+    monkeypatch.setattr(snapshots, "write_back", lambda *_: is_written_back.set())
+
+    def fill(descriptor):
+        os.write(descriptor, b"a" * MIB)
+        assert is_written_back.wait(10)
+        os.write(descriptor, b"b" * MIB)
+
+    snapshot = finished(snapshots.SnapshotFile(tmp_path, (1, 1), fill, b""))
+    trailer = snapshots.Trailer(snapshot.size)
+    assert trailer.take_from(0, snapshot.read(0, snapshot.size)) == b"a" * MIB + b"b" * MIB
+    assert trailer.is_valid
 
 
 def test_snapshot_that_has_left_the_page_cache_is_not_read_page_by_page(transferred, tmp_path):
