@@ -138,7 +138,7 @@ class SnapshotFile(Snapshot):
         """Write the file, and return the snapshot's size in bytes."""
         try:
             with tempfile.TemporaryFile(dir=self._directory, buffering=0) as file:
-                copy = BackgroundTask("store-copy", lambda _: self._fill(file.fileno()), UNTHROTTLED)
+                copy = BackgroundTask("store-snapshot", lambda _: self._fill(file.fileno()), UNTHROTTLED)
                 try:
                     self._file_bytes, checksum = _follow(copy, file.fileno(), pause)
                 finally:
