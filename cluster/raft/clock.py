@@ -58,7 +58,7 @@ class ClockEpoch(msgspec.Struct, array_like=True, frozen=True, order=True):
     After all replicas have restarted, a new epoch starts from their estimates of the cluster time. If the estimates
     leave out part of the downtime, cluster time falls behind real time by that part. Clock offsets from an earlier
     epoch do not reflect this lost time, so they yield too late a cluster time. A later epoch compares as greater than
-    an earlier epoch.
+    an earlier epoch. A new leader that has lost time through a delayed timestamp also starts an epoch.
     """
 
     term: int = 0

@@ -11,7 +11,15 @@ import msgspec
 import structlog
 
 from trimaran.cluster.leader.wall_clocks import WallClocks, reached_by_majority
-from trimaran.cluster.raft.clock import SET_BACK_MS, STABLE_S, TOLERANCE_MS, ClockEpoch, ClockReference, ClusterClock
+from trimaran.cluster.raft.clock import (
+    SET_BACK_MS,
+    SLEW,
+    STABLE_S,
+    TOLERANCE_MS,
+    ClockEpoch,
+    ClockReference,
+    ClusterClock,
+)
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.messages import AppendResponse
 from trimaran.storage.base.protocols import Store
@@ -84,12 +92,21 @@ class Timekeeper:
 
         Otherwise a restarted replica would compute too late a cluster time from the stored offset.
         """
+        self._lag_ms_min = inf
+        """The lowest `_lag_ms` at any of the leaders' timestamps in this epoch."""
         self._has_warned = False
         self.wall_clocks = WallClocks(name, clock)
         self.start_term()
 
     def start_term(self) -> None:
-        """Forget what the followers of an earlier term have reported."""
+        """Forget what the followers of an earlier term have reported.
+
+        If the last timestamp was delayed, a new leader continues from too early a time. It then starts an epoch:
+        a replica that is down meanwhile would add the lost time again after a restart.
+        """
+        core, clock = self._engine.core, self._clock
+        if core.is_leader and self._lag_ms() > self._lag_ms_min + TOLERANCE_MS:
+            self.follow(clock.now_ms(), ClockEpoch(core.current_term, clock.epoch.downtime_ms))
         self.wall_clocks.start_term()
         self._estimates: dict[str, _Estimate] = {}
         self._estimates_until_s = self._clock.uptime_s() + ESTIMATES_S
@@ -114,6 +131,13 @@ class Timekeeper:
         if clock_ms and epoch is not None and epoch != clock.epoch:
             clock.epoch = epoch
             self._boot_offset_ms_max = -inf  # so that `before_commit` stores the new epoch
+            self._lag_ms_min = inf
+        if clock_ms:
+            self._lag_ms_min = min(self._lag_ms_min, self._lag_ms())
+
+    def _lag_ms(self) -> float:
+        """Return how far cluster time is behind a boot clock that runs as slowly as drift can explain."""
+        return self._clock.boot_offset_ms - SLEW * 1000 * self._clock.uptime_s()
 
     def on_response(self, node: str, response: AppendResponse) -> None:
         """Record the clocks that a follower reported."""

@@ -6,7 +6,7 @@ import pytest
 
 from tests.cluster.memory_cluster import START_MS, MemoryCluster
 from trimaran.cluster.leader import wall_clocks
-from trimaran.cluster.raft.clock import DOWNTIME_MS_MAX, STABLE_S, ClusterClock
+from trimaran.cluster.raft.clock import DOWNTIME_MS_MAX, STABLE_S, TOLERANCE_MS, ClusterClock
 from trimaran.cluster.raft.messages import AppendResponse
 from trimaran.cluster.replica.timekeeping import IDLE_ENTRY_MS
 from trimaran.storage.block import encode_block
@@ -365,6 +365,26 @@ def test_estimate_of_a_node_that_missed_the_last_start_does_not_count():
     step(cluster, 10 * HOUR_MS, "b")
     restart(cluster, only="bc")
     assert counts(cluster) == RUNNING
+
+
+@pytest.mark.parametrize(("delay_ms", "is_downtime_counted"), [(0, True), (50, True), (800, False)])
+def test_estimate_of_a_former_leader_does_not_count_if_its_successor_has_lost_time(delay_ms, is_downtime_counted):
+    cluster = started()
+    former = cluster.leader
+    clock = cluster.replicas[former].parts.clock
+    cluster.crash(former)
+    for follower in cluster.replicas.values():
+        follower.parts.on_leader_time(clock.now_ms() - delay_ms, clock.epoch)
+    cluster.run(2.0)
+    successor = cluster.leader
+    cluster.do(PutQueue("later", QueueSettings()))
+    before_ms, before_s = cluster.replicas[successor].parts.clock.now_ms(), cluster.now_s
+    step(cluster, 45_000, successor)
+    restart(cluster, down_ms=HOUR_MS, only=former + successor)
+    passed_ms = HOUR_MS + 1000 * (cluster.now_s - before_s)
+    gain_ms = cluster.replicas[successor].parts.clock.now_ms() - before_ms - passed_ms
+    assert gain_ms <= TOLERANCE_MS
+    assert (gain_ms > -TOLERANCE_MS) == is_downtime_counted
 
 
 @pytest.mark.parametrize("catch_up", ["one", "all"])
