@@ -104,7 +104,8 @@ class Timekeeper:
         If the last timestamp was delayed, a new leader continues from too early a time. It then starts an epoch:
         a replica that is down meanwhile would add the lost time again after a restart.
         """
-        core, clock = self._engine.core, self._clock
+        core = self._engine.core
+        clock = self._clock
         if core.is_leader and self._lag_ms() > self._lag_ms_min + TOLERANCE_MS:
             self.follow(clock.now_ms(), ClockEpoch(core.current_term, clock.epoch.downtime_ms))
         self.wall_clocks.start_term()
