@@ -47,7 +47,7 @@ CPU_SHARE = 0.1
 """Fraction of one core that a scrub may use."""
 
 SPAN_TIMEOUT_S = 120.0
-"""How long the leader waits for a replica's digest of a span. It then finishes the pass without that replica.
+"""How long the leader waits for a replica's digest of a span, unless that replica has already missed one.
 
 A span takes about three seconds on an idle machine, and many times as long on a busy one.
 """
@@ -179,8 +179,8 @@ class Scrub:
         self._digested: SpanDigest | None = None
         self._has_read_earlier_spans = False
         """Whether this replica has read all spans of the pass that precede the last marker."""
-        self._overdue_nodes: set[str] = set()
-        """The replicas for which the leader no longer waits in this pass."""
+        self._nodes_in_step: set[str] | None = None
+        """On the leader: the replicas that have reported the previous span, or None if there was no such span."""
         self._log_check: BackgroundRead | None = None
         self._log_check_ms = -1
         self._log_checked_ms = -1
@@ -207,7 +207,7 @@ class Scrub:
         marker = _decode(payload)
         if not marker.start:
             self._has_read_earlier_spans = True
-            self._overdue_nodes.clear()
+            self._nodes_in_step = None
         elif marker != self._marker and self._digested is None:
             self._has_read_earlier_spans = False
         self._marker = marker
@@ -319,6 +319,8 @@ class Scrub:
 
     def connected(self, node: str) -> None:
         """Resend this replica's digests to `node`, which may have missed them."""
+        if self._nodes_in_step is not None:
+            self._nodes_in_step.discard(node)  # if it has restarted, it no longer reads the current span
         for index, votes in self._votes.items():
             if self._name in votes.digests:
                 self._send_digest(node, index)
@@ -399,10 +401,12 @@ class Scrub:
             return None
         votes = self._votes.get(self._marker_index)
         reported = votes.digests.keys() if votes is not None else set()
-        awaited = set(self._connected()) - set(self._damaged_nodes()) - self._overdue_nodes - reported
+        awaited = set(self._connected()) - set(self._damaged_nodes()) - reported
+        if self._nodes_in_step is not None:
+            awaited &= self._nodes_in_step
         if awaited and waited_s < SPAN_TIMEOUT_S:
             return None
-        self._overdue_nodes |= awaited
+        self._nodes_in_step = set(reported)
         return _Marker(marker.pass_ms, digested.next_key).encode()
 
     def proposed(self, index: int, payload: bytes) -> None:
@@ -416,3 +420,4 @@ class Scrub:
         """Forget the proposed marker. A later leader decides whether it is committed."""
         self._awaited_index = 0
         self._is_requested = False
+        self._nodes_in_step = None

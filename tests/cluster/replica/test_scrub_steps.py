@@ -202,3 +202,19 @@ def test_disagreement_lasts_until_a_later_pass_has_finished():
         scrub.after_commit(1100, 111)
         assert bool(scrub.disagreement) is is_reported
         scrub.mark(6, 2000)
+
+
+@table("has_missed_a_span, has_reconnected", in_step=(False, False), missed=(True, False), restarted=(False, True))
+def test_leader_does_not_wait_for_a_replica_that_cannot_finish_the_pass(has_missed_a_span, has_reconnected):
+    damaged = {"d"} if has_missed_a_span else set()
+    scrub = Rig(damaged=damaged)
+    scrub.end(scrub.spans[0], b"k")
+    scrub.hear(b=b"x", c=b"x", d=b"x")
+    assert scrub.due(1100, 102) == marker(1000, b"k")
+    damaged.clear()
+    scrub.mark(6, 1000, b"k")
+    if has_reconnected:
+        scrub.connected("d")
+    scrub.end(scrub.spans[1], b"m")
+    scrub.hear(6, b=b"x", c=b"x")
+    assert scrub.due(1100, 102) == (marker(1000, b"m") if has_missed_a_span or has_reconnected else None)
