@@ -160,6 +160,16 @@ SUCCESSOR_QUOTAS_LEVEL = 14
 """An access key's successor takes over its quota and its usage (`storage.rules.quotas`)."""
 STATUS_REASONS_LEVEL = 14
 """The type of a dead letter's reason keeps an HTTP status (`storage.queries.reason_types`)."""
+DEFAULT_BACKOFF_LEVEL = 14
+"""A failed attempt waits even in a queue without a backoff, and a release never does (`storage.rules.releases`)."""
+DEAD_COPIES_LEVEL = 14
+"""A copy that a subscribed queue cannot take becomes a dead letter of that queue (`storage.rules.dead_copies`)."""
+DEAD_LETTER_OVERFLOW_LEVEL = 14
+"""A full dead-letter queue obeys its own `overflow` (`storage.rules.dead_letters`)."""
+MOVED_OPTIONS_LEVEL = 14
+"""A moved message keeps its priority, and its delay if it has not been delivered (`storage.rules.moves`)."""
+FUTILE_REDRIVES_LEVEL = 14
+"""A redrive stops with a cause if it has found messages, but could move none (`storage.rules.redrive`)."""
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

@@ -232,6 +232,7 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.REDRIVE_TO_FULL: lambda _: sqs("OverLimit", "The destination is full."),
     refusals.REDRIVE_TARGETS: lambda _: sqs("OverLimit", "There are too many destinations."),
     refusals.REDRIVE_PURGED: lambda _: sqs("UnsupportedOperation", "The queue was purged."),
+    refusals.REDRIVE_NOTHING_MOVED: lambda _: sqs("UnsupportedOperation", "No message could be moved."),
     refusals.REDRIVE_FILTER: lambda _: invalid("The filter is invalid."),
     refusals.MALFORMED: lambda _: invalid("One or more parameters are invalid."),
     refusals.DAMAGED: lambda _: unavailable("A message was corrupted in transit. Retry the request."),

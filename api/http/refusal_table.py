@@ -272,6 +272,12 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "Redrive with a filter on the source queue.",
     ),
     refusals.REDRIVE_PURGED: (409, "The queue was purged", "There is nothing left to move."),
+    refusals.REDRIVE_NOTHING_MOVED: (
+        409,
+        "None of the messages could be moved",
+        "A redrive skips leased messages, messages that are not dead letters, and those whose source queue the key may "
+        "not send to. An undo skips messages that have been received.",
+    ),
     refusals.REDRIVE_FILTER: (
         400,
         "The filter cannot be parsed",

@@ -18,8 +18,8 @@ from trimaran.storage.operations.push.queries import PushTargetInfo
 from trimaran.storage.operations.queues import GetQueue
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records.push import TargetState
-from trimaran.storage.rules.dead_letters import backoff_ms
-from trimaran.storage.settings import MINUTE_MS, SECOND_MS, Backoff, QueueSettings
+from trimaran.storage.rules.releases import backoff_ms
+from trimaran.storage.settings import MINUTE_MS, SECOND_MS, Backoff
 
 DEFAULT_BACKOFF = Backoff(base_ms=5 * SECOND_MS, max_ms=60 * MINUTE_MS)
 """The default for a queue that has no backoff setting. Without a backoff, failed messages would be retried at once."""
@@ -110,8 +110,7 @@ class Target:
         if sns is not None and sns.retry_delays_s:
             delay_ms = SECOND_MS * sns.retry_delays_s[min(attempt, len(sns.retry_delays_s)) - 1]
         else:
-            settings = QueueSettings(backoff=self.info.backoff or DEFAULT_BACKOFF)
-            delay_ms = backoff_ms(settings, attempt, token, message.id)
+            delay_ms = backoff_ms(self.info.backoff or DEFAULT_BACKOFF, attempt, token, message.id)
         pause_ms = result.pause_ms
         if pause_ms and self.flow.is_suspended(time.monotonic()):
             # The whole target is paused. If this request was already a retry, delay its message until one second after

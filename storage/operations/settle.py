@@ -86,7 +86,7 @@ class Nack(Command["Settled"], frozen=True, tag=7):
     queue: str
     claims: list[Claim]
     delay_ms: int = -1
-    """The retry delay; -1 for the queue's backoff."""
+    """The retry delay; -1 for the queue's backoff, or none if the messages are `unseen`."""
     reason: str = ""
     late: bool = False
     """Do not report an expired lease as stale if the messages have not been delivered again. They are left

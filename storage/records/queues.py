@@ -175,6 +175,10 @@ class Queue(msgspec.Struct, array_like=True):
         held = min(self.ready, settings.messages_max) if settings.count_only_ready else self.messages
         return held + count - settings.messages_max
 
+    def excess_bytes(self, size: int) -> int:
+        """How many bytes must leave for `size` new ones, because of `bytes_max`. It may be negative."""
+        return self.bytes + size - self.settings.bytes_max if self.settings.bytes_max else 0
+
     def has_capacity(self, count: int, size: int) -> bool:
         """Whether it can hold `count` more messages of `size` bytes together."""
         settings = self.settings

@@ -13,7 +13,7 @@ from trimaran.storage.levels import BACKLOG_LIMITS_LEVEL
 from trimaran.storage.lookup import find_sweep
 from trimaran.storage.records.messages import Segment
 from trimaran.storage.records.queues import Queue, Sweep
-from trimaran.storage.rules.dead_letters import release
+from trimaran.storage.rules.releases import release
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.work import tracebacks
 from trimaran.storage.work.chunks import OpenChunk

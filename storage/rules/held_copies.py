@@ -12,10 +12,11 @@ from msgspec.structs import replace
 from trimaran.storage import keys
 from trimaran.storage.authorities import interruption_of, of_subscription
 from trimaran.storage.limits import HELD_RETRY_MS
-from trimaran.storage.records import DEAD, Queue, Subscription, Topic
+from trimaran.storage.records import Queue, Subscription, Topic
 from trimaran.storage.rules.capacity import fit_or_evict
-from trimaran.storage.rules.dead_letters import fitting_count, move
+from trimaran.storage.rules.dead_copies import orphan_info
 from trimaran.storage.rules.links import reachable_queue
+from trimaran.storage.rules.moves import fitting_count, move
 from trimaran.storage.rules.topics import find_subscription, is_compatible
 from trimaran.storage.subscription_queues import HELD_MARK
 from trimaran.storage.work import holding_queues
@@ -51,7 +52,7 @@ def deliver(work: UnitOfWork, name: str, steps_max: int) -> int:
     while held.messages:
         if target is None:
             return steps
-        if steps >= steps_max or not _move_oldest(work, topic, held, target):
+        if steps >= steps_max or not _move_oldest(work, topic, subscription, held, target):
             # All waiting timers of this queue meet at the next full period, so they do not multiply.
             later_ms = (work.now_ms // HELD_RETRY_MS + 1) * HELD_RETRY_MS
             work.set_timer(work.now_ms if steps >= steps_max else later_ms, keys.TIMER_HELD, name.encode())
@@ -78,7 +79,7 @@ def _route(work: UnitOfWork, held: Queue) -> tuple[Topic, Subscription, Queue | 
     return topic, subscription, next((each for each in queues if each and is_compatible(topic, each)), None)
 
 
-def _move_oldest(work: UnitOfWork, topic: Topic, held: Queue, target: Queue) -> bool:
+def _move_oldest(work: UnitOfWork, topic: Topic, subscription: Subscription, held: Queue, target: Queue) -> bool:
     """Move the oldest run of copies, or the part that fits. Returns False if `target` is full."""
     found = work.state.first(keys.chunk_prefix(held.number))
     assert found is not None, "the count implies that a chunk exists"
@@ -94,8 +95,9 @@ def _move_oldest(work: UnitOfWork, topic: Topic, held: Queue, target: Queue) -> 
             isolate(chunk.segments, segment.first, segment.first + max(1, count))
         extras = chunk.record.extras
         assert extras is not None, "a copy names its topic"
-        if topic.fifo and not target.settings.fifo:
+        dead = None if target.name == subscription.queue else orphan_info(chunk, subscription.queue)
+        if topic.fifo and not target.settings.fifo and dead is None:
             chunk.record.extras = replace(extras, group="")
-        move(chunk, segment, target, None, due_ms=0 if segment.due_ms == DEAD else segment.due_ms)
+        move(chunk, segment, target, dead)
         chunk.record.extras = extras
     return True

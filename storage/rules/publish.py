@@ -3,8 +3,8 @@
 The bodies are stored in the log once, whatever the number of queues. A queue receives a message once, even if several
 of its subscriptions match. A publish is atomic: if one queue refuses, no queue receives anything. A subscription
 receives nothing if its queue is missing, or is fifo when the topic is not. If the subscription has a dead-letter queue,
-messages that its queue refuses or cannot receive go there instead. If it has none and needs its queue
-(`StrictSubscription`), the publish is refused.
+messages that its queue refuses or cannot receive go there instead (`storage.rules.dead_copies`). If it has none and
+needs its queue (`StrictSubscription`), the publish is refused.
 
 The copies of a stopped subscription wait (`storage.rules.held_copies`); level 13 discards them. A subscription that is
 stopped, or that no manager of the topic has declared, never refuses a publish. It misses the messages that its queues
@@ -15,58 +15,47 @@ subscriptions has changed since, the publish is refused and the leader routes it
 (`storage.rules.topic_dedup`).
 """
 
-from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterator
-from operator import attrgetter
 
 import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.authorities import find_authority, interruption_under, of_route
-from trimaran.storage.levels import BALANCES_LEVEL, HELD_COPIES_LEVEL, TOPIC_DEDUP_LEVEL
+from trimaran.storage.levels import BALANCES_LEVEL, HELD_COPIES_LEVEL
 from trimaran.storage.limits import (
     PUBLISH_COPIES_MAX,
     PUBLISH_RUNS_MAX,
     ROUTES_MAX,
     ROUTES_MS,
-    TOPIC_DEDUP_MS,
 )
 from trimaran.storage.operations.publish import Publish, Published, PublishedWithRepeats, Target
 from trimaran.storage.operations.refusals import (
+    BODY_TOO_LARGE,
     COPIES_LIMIT,
     GROUP_REQUIRED,
     MALFORMED,
+    QUEUE_NOT_FOUND,
     SETTINGS_CHANGED,
     SUBSCRIBED_QUEUE_MISSING,
     TARGETS_CHANGED,
     TOPIC_NOT_FOUND,
     Refused,
 )
-from trimaran.storage.options import Options
-from trimaran.storage.records import Placed, Queue, Routed, Routes, Subscription, Topic
+from trimaran.storage.records import Queue, Routed, Routes, Subscription, Topic
 from trimaran.storage.records.authorities import Authority
-from trimaran.storage.rules import dedup, held_copies, topic_dedup
-from trimaran.storage.rules.batches import PLAIN, Batch, EntryBlock, ParsedBlock, Source, batches_of, read_block
-from trimaran.storage.rules.send import place
+from trimaran.storage.rules import held_copies, topic_dedup
+from trimaran.storage.rules.batches import PLAIN, Batch, EntryBlock, batches_of, read_block
+from trimaran.storage.rules.copies import Delivery, Forms, add_copies
 from trimaran.storage.rules.topics import find_subscription, is_compatible, needs_queue
 from trimaran.storage.rules.transactions import all_or_nothing
-from trimaran.storage.subscription_queues import HELD_MARK, holding_queue
+from trimaran.storage.subscription_queues import holding_queue
 from trimaran.storage.work import holding_queues, topic_counts
 from trimaran.storage.work.authorities import count_missed
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 _UNDECLARED = Authority(may_block=True)
 """Stands for the record of a subscription that no access key has declared."""
-
-
-class _Delivery(msgspec.Struct, frozen=True):
-    """The messages of a publish for one queue, as the bitmap `wanted`. If it refuses them, they go to `fallback`."""
-
-    target: Target
-    queue: str
-    wanted: int
-    fallback: str = ""
 
 
 def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Published | Refused:
@@ -94,7 +83,7 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
         targets, optional, stopped = _by_rights(work, topic, targets)
         is_holding = bool(stopped or work.state.first(keys.holding_key(holding_queue(topic.name, ""))))
     missed = Counter[str]()
-    forms = _Forms(block, count if operation.enveloped else 0, batches)
+    forms = Forms(block, count if operation.enveloped else 0, batches)
     repeats, new = topic_dedup.find_repeats(work, topic, operation, batches)
     repeated = sum(1 << repeat.position for repeat in repeats)
 
@@ -111,15 +100,14 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
         if sum([len(forms.runs(delivery.wanted)) for delivery in deliveries]) > PUBLISH_RUNS_MAX:
             return Refused(COPIES_LIMIT, PUBLISH_RUNS_MAX)
         for delivery in _with_holding(work, topic, deliveries, stopped) if is_holding else deliveries:
-            queue = delivery.queue
-            placed = _place(work, topic, delivery, delivery.queue, forms)
+            placed = add_copies(work, topic, delivery, forms)
             if isinstance(placed, Refused) and operation.is_combined:
                 return placed
             if isinstance(placed, Refused) and delivery.fallback:
-                queue = delivery.fallback
-                placed = _place(work, topic, delivery, delivery.fallback, forms)
+                diverted = Delivery(delivery.target, delivery.fallback, delivery.wanted, cause=placed.code)
+                placed = add_copies(work, topic, diverted, forms)
             if not isinstance(placed, Refused):
-                routed.append(Routed(delivery.target.subscription, queue, placed))
+                routed += placed
             elif delivery.target.subscription in optional:
                 missed[delivery.target.subscription] += delivery.wanted.bit_count()
             else:
@@ -169,9 +157,7 @@ def _by_rights(work: UnitOfWork, topic: Topic, targets: list[Target]) -> tuple[l
     return served, optional, stopped
 
 
-def _with_holding(
-    work: UnitOfWork, topic: Topic, deliveries: list[_Delivery], stopped: set[str]
-) -> Iterator[_Delivery]:
+def _with_holding(work: UnitOfWork, topic: Topic, deliveries: list[Delivery], stopped: set[str]) -> Iterator[Delivery]:
     """Redirect deliveries to the holding queues of subscriptions that are stopped, or whose earlier copies still wait.
 
     A publish moves more of those earlier copies than it adds, so that a busy topic catches up.
@@ -183,7 +169,7 @@ def _with_holding(
             subscribed = _eligible_queue(work, topic, delivery.target.queue) or work.queue(delivery.queue)
             assert subscribed is not None, "the queue was found earlier in this publish"
             holding_queues.ensure(work, name, subscribed)
-            yield _Delivery(delivery.target, name, delivery.wanted)
+            yield Delivery(delivery.target, name, delivery.wanted)
         else:
             held_copies.deliver(work, name, delivery.wanted.bit_count() + 1)
             is_behind = delivery.queue == delivery.target.queue and work.queue(name) is not None
@@ -236,49 +222,16 @@ def _are_within(targets: list[Target], count: int) -> bool:
     return True
 
 
-class _Forms(msgspec.Struct, frozen=True):
-    """The block of a publish. The enveloped form of each message, if any, is `envelope_offset` positions later."""
-
-    block: ParsedBlock
-    envelope_offset: int
-    batches: list[Batch]
-    known: dict[tuple[int, int], int] = {}
-    """A cache for `too_large`, by limit and shift, because many queues have the same limit."""
-    known_runs: dict[int, list[Batch]] = {}
-    """A cache for `runs`, because many queues get the same messages."""
-
-    def runs(self, wanted: int) -> list[Batch]:
-        """Return the runs of messages in the bitmap `wanted`, split at the boundaries of batches."""
-        if wanted not in self.known_runs:
-            self.known_runs[wanted] = list(_runs(self.batches, wanted))
-        return self.known_runs[wanted]
-
-    def shift(self, target: Target) -> int:
-        """Return the position in the block at which the form that a subscription receives starts."""
-        return self.envelope_offset if target.enveloped else 0
-
-    def too_large(self, target: Target, queue: Queue) -> int:
-        """Return the bitmap of the messages that are too large for a queue."""
-        limit = queue.settings.body_bytes_max
-        shift = self.shift(target)
-        if self.block.largest <= limit:
-            return 0
-        if (limit, shift) not in self.known:
-            sizes = enumerate(self.block.body_bytes[shift:])
-            self.known[limit, shift] = sum(1 << position for position, size in sizes if size > limit)
-        return self.known[limit, shift]
-
-
 def _deliveries(
-    work: UnitOfWork, topic: Topic, targets: list[Target], forms: _Forms, repeated: int
-) -> tuple[list[_Delivery], list[_Delivery]]:
+    work: UnitOfWork, topic: Topic, targets: list[Target], forms: Forms, repeated: int
+) -> tuple[list[Delivery], list[Delivery]]:
     """List the deliveries of a publish, without the messages in the bitmap `repeated`.
 
     If several subscriptions route a message to the same queue, only the first one delivers it. The second list has
     the deliveries that have nowhere to go, because a needed queue is missing.
     """
-    deliveries: list[_Delivery] = []
-    stranded: list[_Delivery] = []
+    deliveries: list[Delivery] = []
+    stranded: list[Delivery] = []
     taken: dict[str, int] = {}
     for target in targets:
         wanted = 0
@@ -288,7 +241,7 @@ def _deliveries(
         queue = _eligible_queue(work, topic, target.queue)
         fallback = _eligible_queue(work, topic, target.dead_letter_queue)
         if queue is None and fallback is None and wanted and needs_queue(work, topic, target.subscription):
-            stranded.append(_Delivery(target, target.queue, wanted))
+            stranded.append(Delivery(target, target.queue, wanted))
         refused = wanted
         if queue is not None:
             wanted &= ~taken.get(queue.name, 0)
@@ -296,9 +249,10 @@ def _deliveries(
             refused = 0 if fallback is None else wanted & forms.too_large(target, queue)
             if wanted & ~refused:
                 fallback_name = "" if fallback is None else fallback.name
-                deliveries.append(_Delivery(target, queue.name, wanted & ~refused, fallback_name))
+                deliveries.append(Delivery(target, queue.name, wanted & ~refused, fallback_name))
         if fallback is not None and refused:
-            deliveries.append(_Delivery(target, fallback.name, refused))
+            cause = QUEUE_NOT_FOUND if queue is None else BODY_TOO_LARGE
+            deliveries.append(Delivery(target, fallback.name, refused, cause=cause))
     return deliveries, stranded
 
 
@@ -306,61 +260,6 @@ def _eligible_queue(work: UnitOfWork, topic: Topic, name: str) -> Queue | None:
     """Return the queue with this name if it is compatible with the topic."""
     queue = work.queue(name) if name else None
     return queue if queue is not None and is_compatible(topic, queue) else None
-
-
-def _runs(batches: list[Batch], wanted: int) -> Iterator[Batch]:
-    position = 0
-    while wanted:
-        skipped = (wanted & -wanted).bit_length() - 1
-        wanted >>= skipped
-        position += skipped
-        batch = batches[bisect_right(batches, position, key=attrgetter("first")) - 1]
-        count = min((~wanted & wanted + 1).bit_length() - 1, batch.first + batch.count - position)
-        yield Batch(position, count, batch.options)
-        wanted >>= count
-        position += count
-
-
-def _options(topic: Topic, queue: Queue, options: Options) -> Options:
-    """Adapt message options to a destination queue.
-
-    A queue that delivers by group ignores priorities. A plain queue does not get the groups of a fifo topic.
-    """
-    if options.priority and queue.settings.groups:
-        options = msgspec.structs.replace(options, priority=0)
-    if topic.fifo and not queue.settings.fifo and HELD_MARK not in queue.name:
-        options = msgspec.structs.replace(options, group="")
-    return options
-
-
-def _place(work: UnitOfWork, topic: Topic, delivery: _Delivery, name: str, forms: _Forms) -> list[Placed] | Refused:
-    """Add the messages of a delivery to the queue with this name."""
-    queue = work.queue(name)
-    shift = forms.shift(delivery.target)
-    assert queue is not None, "the queue was found earlier in this publish"
-    runs = forms.runs(delivery.wanted)
-    shifted = [Batch(run.first + shift, run.count, _options(topic, queue, run.options)) for run in runs]
-    window_ms = TOPIC_DEDUP_MS if work.level < TOPIC_DEDUP_LEVEL and topic.fifo and not queue.settings.fifo else 0
-    # A fifo topic has compared the ids within its own scope. A queue compares them again only if it asks to.
-    if not topic.fifo or queue.settings.dedup_by != "id":
-        window_ms = dedup.default_window_ms(work)
-    placement = place(work, queue, shifted, forms.block, Source(topic.name, topic.next_id - shift), window_ms)
-    if isinstance(placement, Refused):
-        position = placement.position - shift if placement.position else 0
-        return msgspec.structs.replace(placement, queue=name, position=position)
-    placed: list[Placed] = []
-    for run in placement.runs:
-        current = Placed(run.first - shift, run.count, run.message_id, run.duplicate)
-        if placed and _is_continuation(placed[-1], current):
-            placed[-1] = msgspec.structs.replace(placed[-1], count=placed[-1].count + current.count)
-        else:
-            placed.append(current)
-    return placed
-
-
-def _is_continuation(last: Placed, current: Placed) -> bool:
-    follows = (last.first + last.count, last.message_id + last.count) == (current.first, current.message_id)
-    return follows and last.duplicate == current.duplicate
 
 
 # --- routing records --------------------------------------------------------------------------------------------------

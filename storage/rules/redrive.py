@@ -14,7 +14,7 @@ import msgspec
 from trimaran.storage import keys, records
 from trimaran.storage.authorities import interruption_of, of_redrive
 from trimaran.storage.keys import PRESENT
-from trimaran.storage.levels import LIFETIMES_LEVEL
+from trimaran.storage.levels import DEAD_COPIES_LEVEL, FUTILE_REDRIVES_LEVEL, LIFETIMES_LEVEL
 from trimaran.storage.limits import REDRIVE_STEP_MS, REDRIVE_TARGETS_MAX, REDRIVES_MAX
 from trimaran.storage.lookup import state_of
 from trimaran.storage.operations.command import Done
@@ -36,6 +36,7 @@ from trimaran.storage.operations.refusals import (
     QUEUE_NOT_FOUND,
     REDRIVE_IS_UNDO,
     REDRIVE_NOT_FOUND,
+    REDRIVE_NOTHING_MOVED,
     REDRIVE_PURGED,
     REDRIVE_RUNNING,
     REDRIVE_TARGETS,
@@ -49,9 +50,9 @@ from trimaran.storage.operations.refusals import (
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Moved, Queue, Redrive, Segment
 from trimaran.storage.records.tasks import Selection, SelectiveRedrive
 from trimaran.storage.roles import admits
-from trimaran.storage.rules.dead_letters import fitting_count, move
 from trimaran.storage.rules.links import reachable_queue
 from trimaran.storage.rules.messages import find_message
+from trimaran.storage.rules.moves import fitting_count, move
 from trimaran.storage.settings import Rate
 from trimaran.storage.work import activity, authorities, history, lifetimes, rates
 from trimaran.storage.work.chunks import OpenChunk
@@ -163,7 +164,7 @@ def retry_dead_letter(work: UnitOfWork, operation: RetryDeadLetter) -> Outcome:
     if not name:
         return Refused(RETRY_FORBIDDEN)
     target = reachable_queue(work, queue, name)
-    if target is None or target.settings.fifo != queue.settings.fifo:
+    if target is None or not _fits_kind(chunk, target):
         return Refused(REDRIVE_TO_NOT_FOUND if target is None else REDRIVE_TO_KIND, detail=name)
     size = sum(message_sizes(chunk.record, operation.message_id - chunk.id, 1))
     if target is not queue and not target.has_capacity(1, size):
@@ -254,11 +255,31 @@ def step_redrive(work: UnitOfWork, operation: StepRedrive) -> Outcome:
     redrive.target = operation.target
     redrive.after = operation.upto
     is_done = redrive.target >= len(redrive.targets) if redrive.undoes else redrive.after >= redrive.until_id - 1
-    if is_done:
+    if is_done and work.level >= FUTILE_REDRIVES_LEVEL and _is_futile(queue, redrive):
+        redrive.cause = REDRIVE_NOTHING_MOVED
+        _end(work, number, redrive, STOPPED)
+    elif is_done:
         _end(work, number, redrive, FINISHED)
     else:
         _schedule_step(work, number, redrive, _next_ms(redrive.rate, redrive.served_us, work.now_ms))
     return Done()
+
+
+def _is_futile(queue: Queue, redrive: Redrive) -> bool:
+    """Whether a task has found messages, but moved none. The work that a queue has for its consumers does not count."""
+    if redrive.moved:
+        return False
+    if redrive.undoes:
+        return redrive.messages > 0
+    has_own_work = queue.counts.sent and queue.counts.acked
+    return isinstance(redrive, SelectiveRedrive) and bool(redrive.held or (redrive.skipped and not has_own_work))
+
+
+def _fits_kind(chunk: OpenChunk, target: Queue) -> bool:
+    """Whether messages may move to a queue. A subscription's dead-letter queue can be of the other kind."""
+    if chunk.work.level < DEAD_COPIES_LEVEL:
+        return target.settings.fifo == chunk.queue.settings.fifo
+    return not target.settings.fifo or bool((chunk.record.extras or NO_EXTRAS).group)
 
 
 def _next_ms(rate: Rate | None, served_us: int, now_ms: int) -> int:
@@ -332,7 +353,7 @@ class _Step:
         queue = self._queue
         redrive = self._redrive
         name = destination(queue, segment, redrive.to, redrive.patterns, selection_of(redrive))
-        target = self._target(name) if name else None
+        target = self._target(chunk, name) if name else None
         if target is None:
             return
         moved = next((each for each in redrive.targets if each.number == target.number), None)
@@ -394,12 +415,10 @@ class _Step:
             move(chunk, taken, queue, dead, due_ms=DEAD if was_dead else 0, what=history.UNDONE)
         redrive.moved += count
 
-    def _target(self, name: str) -> Queue | None:
-        """Return the destination queue. If it is missing or of the other kind, set the task's `cause` and return
-        None.
-        """
+    def _target(self, chunk: OpenChunk, name: str) -> Queue | None:
+        """Return the destination queue. If it is missing or of the wrong kind, set the task's `cause` instead."""
         target = reachable_queue(self._work, self._queue, name)
-        if target is not None and target.settings.fifo == self._queue.settings.fifo:
+        if target is not None and _fits_kind(chunk, target):
             return target
         self._redrive.cause = REDRIVE_TO_NOT_FOUND if target is None else REDRIVE_TO_KIND
         self._redrive.detail = name

@@ -115,14 +115,28 @@ def place(
     if refused is not None:
         return refused
     if not is_plain:
-        for producer in {batch.options.producer: None for batch in batches if batch.options.producer}:
-            record_seen(work, "producer", producer)
+        _record_producers(work, batches)
     placement = _add(work, queue, parts, block, source, window_ms)
     if work.removed:
         new = [run for run in placement.runs if not run.duplicate]
         ids = {run.first + at: run.message_id + at for run in new for at in range(run.count)}
         dedup.record_successors(work, queue, batches, block, ids)
     return placement
+
+
+def place_unchecked(
+    work: UnitOfWork, queue: Queue, batches: list[Batch], block: ParsedBlock, source: Source, window_ms: int
+) -> Placement:
+    """Like `place`, but regardless of the queue's limits, for copies that leave the queue in the same entry."""
+    window_ms = queue.settings.dedup_window_ms or window_ms
+    parts = list(dedup.parts_of(work, queue, batches, block, window_ms, source.topic))
+    _record_producers(work, batches)
+    return _add(work, queue, parts, block, source, window_ms)
+
+
+def _record_producers(work: UnitOfWork, batches: list[Batch]) -> None:
+    for producer in {batch.options.producer: None for batch in batches if batch.options.producer}:
+        record_seen(work, "producer", producer)
 
 
 def _refusal(queue: Queue, batches: list[Batch]) -> Refused | None:

@@ -13,7 +13,7 @@ from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack, Settled
 from trimaran.storage.records import DEAD, Queue, Segment
-from trimaran.storage.rules.dead_letters import backoff_ms, release
+from trimaran.storage.rules.releases import nack_delay_ms, release
 from trimaran.storage.work import activity, forwards, history, limiters
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.segments import isolate
@@ -147,9 +147,7 @@ def _settle_segment(work: UnitOfWork, chunk: OpenChunk, operation: Ack | Nack | 
             else:
                 queue.counts.nacked += segment.count
             why = operation.reason or NACKED
-            delay_ms = operation.delay_ms
-            if delay_ms < 0:
-                delay_ms = backoff_ms(queue.settings, segment.attempts, segment.token, chunk.id + segment.first)
+            delay_ms = nack_delay_ms(chunk, segment, operation)
             if operation.reason or operation.traceback or queue.settings.history_ms or queue.settings.attempts_max:
                 history.note(chunk, segment.first, segment.count, history.NACKED, segment.consumer, operation.reason)
             release(chunk, segment, delay_ms, why, operation.traceback, is_last=operation.give_up)

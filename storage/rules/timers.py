@@ -10,13 +10,14 @@ from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.timers import TimersRun
 from trimaran.storage.rules import held_copies
 from trimaran.storage.rules.backlog import sweep_due
-from trimaran.storage.rules.dead_letters import LEASE_ENDED, expire, release
+from trimaran.storage.rules.dead_letters import LEASE_ENDED
 from trimaran.storage.rules.dedup import dedups_due
 from trimaran.storage.rules.filter_indexes import filter_index_due
 from trimaran.storage.rules.idempotency import keys_due
 from trimaran.storage.rules.publish import routes_due
 from trimaran.storage.rules.queues import free_name
 from trimaran.storage.rules.references import delete_if_unused, references_due
+from trimaran.storage.rules.releases import expire, release
 from trimaran.storage.rules.reordering import delays_due, mark_all, ranks_due, rate_due
 from trimaran.storage.rules.schedules import replan_due
 from trimaran.storage.rules.sessions import outcomes_due, session_due

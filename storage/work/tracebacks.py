@@ -59,3 +59,14 @@ def take(state: State, number: int, first_id: int, count: int) -> dict[int, byte
         state.delete(key)
         state.put(prefix, keys.u64(total))
     return taken
+
+
+def replace(state: State, number: int, first_id: int, count: int, traceback: str) -> None:
+    """Replace the tracebacks of consecutive messages.
+
+    If `traceback` is empty, the old tracebacks are still deleted. Otherwise an old traceback would be shown as the
+    cause of the latest failure.
+    """
+    take(state, number, first_id, count)
+    for message_id in range(first_id, first_id + count) if traceback else ():
+        put(state, number, message_id, traceback.encode())

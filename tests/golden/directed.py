@@ -151,7 +151,7 @@ def scripts() -> list[Script]:
     cases += (_refused_and_repeated_runs, _selective_redrives, _bulk_changes, _conditional_changes)
     cases += (_default_dedup_and_replacements, _needed_queues, _moved_dedup_ids, _recreated_topic)
     cases += (_deleting_transactions,)
-    cases += (_ledgers, _combined_publishes)
+    cases += (_ledgers, _combined_publishes, failure_rules)
     cases += (_unlimited_retention, _used_ids)
     cases += (_workflow_digests, _declined_backups)
     cases += (_rate_windows, _changed_limits)
@@ -1055,6 +1055,36 @@ def _rights_at_the_raise() -> Writer:
         log.do(queues.PutQueue("q", settings, only_new, owner=key, actor=Actor(key, 3, grants)))
     log.do(access_keys.RevokeAccessKey(old), access_keys.RevokeAccessKey(new))
     log.do(RaiseLevel(14))
+    return log
+
+
+def failure_rules(level: int = 14) -> Writer:
+    log = Writer(f"backoff, full dead-letter queues, missed copies and futile redrives at level {level}")
+    log.do(RaiseLevel(level))
+    log.queue("dead", fair=True, messages_max=2, overflow="drop_oldest")
+    log.queue("q", attempts_max=2, dead_letter_queue="dead")
+    for token in (1, 3, 5):
+        log.send("q", priority=9)
+        log.do(Receive("q", 1, 1000, token), Nack("q", [Claim(token, (token + 1) // 2, 1)]))
+        log.after(1000)
+        log.do(Receive("q", 1, 1000, token + 1), Nack("q", [Claim(token + 1, (token + 1) // 2, 1)]))
+    log.queue("missed", fifo=True)
+    log.queue("small", body_bytes_max=1)
+    log.do(topics.PutTopic("t", fifo=True))
+    names = "small", "gone"
+    log.do(*(topics.PutSubscription("t", name, name, dead_letter_queue="missed", early=True) for name in names))
+    version = records.decode_topic(log.stored(keys.topic_key("t"))).version
+    targets = [Target(name, version, [(0, 1)], name, False, "missed") for name in names]
+    log.do(Publish("t", 1, runs=[Run(1, Options(group="g", delay_ms=5000))], targets=targets, version=version))
+    log.do(redrive.StartRedrive("missed", selection="dead_letters"))
+    log.do(redrive.StepRedrive(log.number("missed"), 1, 0, [(1, 1)], 2), session=0)
+    log.do(redrive.StartRedrive("dead", selection="dead_letters"))
+    log.do(redrive.StepRedrive(log.number("dead"), 2, 0, [], 3, held=1), session=0)
+    log.queue("other", fifo=True, attempts_max=1)
+    log.send("other", group="g")
+    log.do(Receive("other", 1, 1000, 7), Nack("other", [Claim(7, 1, 1)]), redrive.StartRedrive("other", "missed"))
+    log.do(queues.DeleteQueue("missed"), queues.PutQueue("missed", QueueSettings()))
+    log.do(redrive.StepRedrive(log.number("other"), 3, 0, [(1, 1)], 1), session=0)
     return log
 
 

@@ -4,9 +4,10 @@ The results come from the code of the releases, never from the working tree. A r
 """
 
 import sys
+from functools import partial
 
 from tests.golden import logs, symbols
-from tests.golden.directed import DAY_MS, MINUTE_MS, START_MS, Writer
+from tests.golden.directed import DAY_MS, MINUTE_MS, START_MS, Writer, failure_rules
 from tests.golden.in_release import replay_in_release
 from tests.releases.checkout import RELEASES
 from trimaran.storage import records
@@ -136,7 +137,7 @@ def _early_dedup() -> Writer:
 CASES = (_future_backup, _expired_dead_letter, _redriven_ttl, _copied_signing_key)
 CASES += (_subscription_queue_names, _early_operations, _early_values)
 CASES += (_early_dedup,)
-CASES += (_repeated_runs,)
+CASES += (_repeated_runs, partial(failure_rules, 13))
 
 
 def record(script: logs.Script) -> logs.Log:

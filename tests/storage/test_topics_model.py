@@ -52,7 +52,11 @@ SETTINGS = {
     "b": [QueueSettings(fair=True), QueueSettings(delay_ms=500), QueueSettings(bytes_max=9, overflow="drop_oldest")],
     "b.fifo": [QueueSettings(fifo=True), QueueSettings(fifo=True, dedup_window_ms=1000, attempts_max=1)],
     "dead.fifo": [QueueSettings(fifo=True)],
-    "dead": [QueueSettings(), QueueSettings(dedup_window_ms=60_000, dedup_by="content")],
+    "dead": [
+        QueueSettings(),
+        QueueSettings(dedup_window_ms=60_000, dedup_by="content"),
+        QueueSettings(fair=True),
+    ],
 }
 PLAIN, FIFO = ["a", "a", "b", "b", "dead", "b.fifo"], ["b.fifo", "b.fifo", "dead.fifo", "a"]
 NAMES = st.sampled_from(["s", "u", "v"])

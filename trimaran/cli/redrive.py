@@ -22,6 +22,7 @@ from trimaran.cli.terminal.output import (
 from trimaran.cli.terminal.polling import Poller
 from trimaran.cli.terminal.prompt import is_interactive
 from trimaran.cli.terminal.runner import Result, runner
+from trimaran.storage.operations.refusals import REDRIVE_NOTHING_MOVED
 
 GroupBy = Annotated[
     Literal["task", "reason_type", "reason"] | None,
@@ -138,7 +139,7 @@ def start(
     trimaran redrive start orders-dead --filter '{"body": {"total": [{"numeric": [">", 100]}]}}' --dry-run
     ```
 
-    With --wait, the exit code is 1 if the redrive stopped before it had finished.
+    With --wait, the exit code is 1 if the redrive stopped before it had finished, or could move none of the messages.
     """
     if reason is not None and reason_prefix is not None:
         raise UsageError("give either --reason or --reason-prefix, not both")
@@ -342,7 +343,7 @@ def _print_task(task: RedriveOut) -> None:
         cause = task["cause"]
         which = f": {printable(cause['queue'])}" if "queue" in cause else ""
         print_stderr(f"{cause['title']}{which}\n{cause['remedy']}")
-    if task["state"] != "done":
+    if task["state"] != "done" and task.get("cause", {}).get("code") != REDRIVE_NOTHING_MOVED:
         return
     if "undoes" in task:
         if left := task["messages"] - task["moved"]:

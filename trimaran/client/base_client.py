@@ -29,7 +29,6 @@ class BaseClient:
     def __init__(self, nodes: Nodes) -> None:
         self.nodes = nodes
         self.leases = Leases(nodes)
-        self.failure_delay_s: float | None = None
         self.subscriptions: set[RunningSubscription] = set()
         self.topic_subscriptions: dict[str, dict[str, dict[str, Any]]] = defaultdict(dict)
         """Internal: the subscriptions to topics that this client has made, by topic and name."""

@@ -13,7 +13,6 @@ from trimaran.client.batcher import Batcher
 from trimaran.client.cached_settings import CachedSettings
 from trimaran.client.codec import BodyCodec
 from trimaran.client.errors import APIError, NotFound, TrimaranError
-from trimaran.client.failure_delays import FailureDelays
 from trimaran.client.leases import RECEIPTS_MAX
 from trimaran.client.nodes import Response
 from trimaran.client.tracebacks import shorten
@@ -62,7 +61,6 @@ class BaseQueue[T]:
         attempt, whose response was lost, may have acked the message.
         """
         self.ack_carriers: dict[AckCarrier, None] = {}
-        self.failure_delays = FailureDelays(client.nodes, self.path, client.failure_delay_s)
         self._settings = CachedSettings(client.nodes, self.path, LEASE_AGE_S_MAX)
         self._omits_tracebacks_until_s = 0.0
 

@@ -26,17 +26,13 @@ class Arguments(NamedTuple):
     ca: str | None
     retry_timeout: Duration
     stream: bool | None
-    failure_delay: Duration | None
 
     def resolve(self) -> Blueprint:
         """Read the missing settings from the environment. Raises `ValueError`."""
         preload_if_root()  # The program may have imported OpenTelemetry since it imported the client.
         settings = Settings(self.urls, self.key, self.ca, MSGPACK)
-        failure_delay_s = None if self.failure_delay is None else milliseconds(self.failure_delay) / 1000
-        if failure_delay_s is not None and failure_delay_s < 0:
-            raise ValueError(f"failure_delay must be at least 0, not {self.failure_delay}")
         retry_timeout_s = milliseconds(self.retry_timeout) / 1000
-        return Blueprint(self, settings, retry_timeout_s, wants_stream(self.stream), failure_delay_s)
+        return Blueprint(self, settings, retry_timeout_s, wants_stream(self.stream))
 
 
 @dataclass(frozen=True, eq=False, repr=False)
@@ -51,12 +47,11 @@ class Blueprint:
     settings: Settings
     retry_timeout_s: float
     uses_stream: bool
-    failure_delay_s: float | None
 
     @property
     def signature(self) -> Hashable:
         """A value that is equal for clients that behave alike."""
-        return self.settings.signature, self.retry_timeout_s, self.uses_stream, self.failure_delay_s
+        return self.settings.signature, self.retry_timeout_s, self.uses_stream
 
     def __reduce__(self) -> tuple[Any, ...]:
         # A reducer for `ForkingPickler` would have to be registered in advance, which imports `multiprocessing`.

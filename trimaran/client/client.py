@@ -44,12 +44,6 @@ class AsyncClient(BaseClient, PortableClient):
         retry_timeout: How long to retry a failing request before raising `Unavailable`.
         stream: Whether to use a WebSocket if the node supports it. A WebSocket is faster than HTTP requests. Defaults
             to the environment variable `TRIMARAN_STREAM`, or to true if that is not set.
-        failure_delay: How long a message waits to be redelivered after its first failure. A message fails when the
-            `with` block that handles it raises an exception. The delay doubles with each further failure, up to 15
-            seconds. Pass 0 to turn the delays off. A queue with a `backoff` setting always uses that setting instead.
-            By default, the first delay is one second in a queue that has `attempts_max`. In any other queue, the delays
-            begin at a message's sixth failure, with 0.1 seconds. If a message came from `receive_batch`, its default
-            delay is kept shorter than the `wait` of that call.
 
     Raises:
         ValueError: A URL, the key or `TRIMARAN_STREAM` is malformed, or the CA file does not exist.
@@ -63,15 +57,13 @@ class AsyncClient(BaseClient, PortableClient):
         ca: str | None = None,
         retry_timeout: Duration = RETRY_TIMEOUT_S,
         stream: bool | None = None,
-        failure_delay: Duration | None = None,
     ) -> None:
-        self._initialize(Arguments(urls, key, ca, retry_timeout, stream, failure_delay).resolve())
+        self._initialize(Arguments(urls, key, ca, retry_timeout, stream).resolve())
 
     def _open(self, blueprint: Blueprint) -> None:
         self._blueprint = blueprint
         nodes = Nodes.using(blueprint.settings.snapshot(), blueprint.retry_timeout_s, uses_stream=blueprint.uses_stream)
         BaseClient.__init__(self, nodes)
-        self.failure_delay_s = blueprint.failure_delay_s
         self._queues: WeakValueDictionary[tuple[str, Any], AsyncQueue[Any]] = WeakValueDictionary()
         ASYNC_CLIENTS.add(self)
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import math
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from datetime import datetime
@@ -11,10 +10,9 @@ from typing import Any, Self, Unpack
 
 from trimaran.client.base_queue import Ack, BaseQueue
 from trimaran.client.errors import APIError, Conflict, DeadLetter, LeaseLost, NotFound, RetryLater, Unavailable
-from trimaran.client.failure_delays import delay_ms_of
 from trimaran.client.leases import RENEWAL_DIVISOR, now_s
 from trimaran.client.nodes import Response
-from trimaran.client.options import Duration, Options
+from trimaran.client.options import Duration, Options, delay_ms_of
 from trimaran.client.pickling import ProcessBound
 from trimaran.client.sent import message_ids
 from trimaran.client.tracebacks import format_traceback
@@ -119,11 +117,6 @@ class AsyncMessage[T](BaseMessage[T]):
     """Internal: whether the `async with` block logs its exception. The task worker writes its own log line."""
     starts_span = True
     """Internal: whether the block runs in a span. The task worker starts its own."""
-    receive_wait_s = math.inf
-    """Internal: the `wait` argument of the `receive_batch` call that returned this message.
-
-    The value is infinite if the message came from `receive` instead.
-    """
     _may_be_acked = False
     """Whether an ack's outcome is still unknown. A failed extension then does not show a lost lease."""
 
@@ -337,7 +330,7 @@ class AsyncMessage[T](BaseMessage[T]):
         match error:
             case RetryLater():
                 try:
-                    await self.release(str(error), delay=await self.queue.failure_delays.postponed(error.delay))
+                    await self._postpone(error)
                 except ValueError as invalid:
                     log.error("invalid RetryLater in %s: %s", self.queue.name, invalid)
             case DeadLetter():
@@ -345,8 +338,12 @@ class AsyncMessage[T](BaseMessage[T]):
             case _ if is_stopping:
                 await self.release("the consumer was stopped")
             case _:
-                delay_s = await self.queue.failure_delays.after(self.attempt, self.receive_wait_s)
-                await self.nack(describe_error(error), delay=delay_s)
+                await self.nack(describe_error(error))
+
+    async def _postpone(self, request: RetryLater) -> None:
+        # A rate limit refunds a message that returns without a delay. But this handler has run, and may have called the
+        # service that the limit protects.
+        await self.release(str(request), delay=0.001 if delay_ms_of(request.delay) == 0 else request.delay)
 
     def _enter(self) -> None:
         if self.starts_span:

@@ -8,6 +8,9 @@ from trimaran.client.values.attributes import encode_attributes
 from trimaran.client.values.built_ins import built_in
 from trimaran.common.durations import parse_duration_ms, require_unit
 
+DELAY_MS_MAX = 10 * 366 * 24 * 3600 * 1000
+"""The longest delay that the cluster accepts."""
+
 Duration = float | timedelta
 """A number of seconds, or a `timedelta`."""
 Attributes = Mapping[str, str | int | float | bool | bytes]
@@ -128,6 +131,15 @@ def milliseconds(duration: Duration) -> int:
     if not isinstance(duration, timedelta) and not hasattr(duration, "__round__"):
         raise TypeError(f"a duration is a number of seconds or a timedelta, not {duration!r}")
     return round(1000 * (duration.total_seconds() if isinstance(duration, timedelta) else duration))
+
+
+def delay_ms_of(delay: Duration) -> int | None:
+    """Convert the delay of a returned message. A negative one is already over. None if the cluster would reject it."""
+    try:
+        delay_ms = max(0, milliseconds(delay))
+    except TypeError, ValueError, OverflowError:
+        return None
+    return delay_ms if delay_ms <= DELAY_MS_MAX else None
 
 
 def encode_options(options: Changes) -> dict[str, Any]:

@@ -177,10 +177,7 @@ class AsyncQueue[T](BaseQueue[T], Portable):
         """
         params = await self._with_lease(receive_params(lease, consumer, where))
         params |= {"max": max_messages, "wait_ms": milliseconds(wait), "one_per_group": one_per_group}
-        messages = messages_of(self, await self._receive(params), params["lease_ms"])
-        for message in messages:
-            message.receive_wait_s = params["wait_ms"] / 1000
-        return messages
+        return messages_of(self, await self._receive(params), params["lease_ms"])
 
     async def receive(
         self,
@@ -272,7 +269,8 @@ class AsyncQueue[T](BaseQueue[T], Portable):
             include_ready: With `to`, also move ready messages that are not dead letters.
 
         Raises:
-            Conflict: The redrive stopped early, for example because a destination is full.
+            Conflict: The redrive stopped early, for example because a destination is full, or it could move none of
+                the messages that it found.
         """
         filters = {"dead": reason and {"reason": [{"prefix": reason}]}, "attributes": where, "body": where_body}
         params = {

@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any, Literal, Protocol
 
 from trimaran.client.errors import DeadLetter, RetryLater, TrimaranError
-from trimaran.client.failure_delays import delay_ms_of
 from trimaran.client.messages import AsyncMessage, describe_error
+from trimaran.client.options import delay_ms_of
 from trimaran.client.tracebacks import format_traceback
 from trimaran.tasks.app import App
 from trimaran.tasks.completion import complete

@@ -9,12 +9,15 @@ from trimaran.api.management.calls import Call
 from trimaran.storage.operations.messages import GetSender, MessageSender
 from trimaran.storage.queries.reason_types import exception_type
 from trimaran.storage.rights import Right
-from trimaran.storage.rules.dead_letters import EXPIRED, LEASE_ENDED, OVERFLOW
+from trimaran.storage.rules.dead_copies import REASONS
+from trimaran.storage.rules.dead_letters import EXPIRED, LEASE_ENDED
 from trimaran.storage.rules.settle import NACKED
 from trimaran.storage.work.workflow_steps import REMOVALS
 
 HIDDEN = "(hidden from this access key)"
-_OWN_REASONS = frozenset({"", EXPIRED, LEASE_ENDED, OVERFLOW, NACKED, *(reason for _, reason in REMOVALS.values())})
+_OWN_REASONS = frozenset(
+    {"", EXPIRED, LEASE_ENDED, NACKED, *REASONS.values(), *(reason for _, reason in REMOVALS.values())}
+)
 """The reasons that the cluster gives itself."""
 _PUSH_STATUS = re.compile(r"HTTP [1-5]\d\d\b", re.ASCII)
 _PLAIN_WORD = re.compile(r"(?!(?:Error|Exception|Timeout)$)[A-Z][a-z]+")

@@ -139,7 +139,6 @@ export class PollingConsumer<T, R> implements Consumer {
     try {
       const { settings } = (await this.#persist<QueueOut>({ method: "GET" })).document;
       const leaseMs = this.#leaseMs ?? ((settings.lease_ms ?? 0) || LEASE_MS.usual); // SQS allows a lease of 0
-      this.#settler.setSettings(settings);
       leases = new Leases(leaseMs, this.#post, this.source.nodes.attemptTimeoutMs, (error) => this.#report(error));
       while (!this.#stopping.signal.aborted) {
         // The first limit counts only running handlers, so a new handler can start while earlier acks are in flight.

@@ -7,47 +7,23 @@ import { reportDuplicate } from "./duplicates.js";
 import { APIError, DeadLetter, LeaseLost, RetryLater } from "./errors.js";
 import { RECEIPTS_MAX } from "./leases.js";
 import { traceHeaders } from "./tracing.js";
-import type { CommittedOut, NackIn, QueueOut, ResultsOut, SendsIn } from "./wire.js";
+import type { CommittedOut, NackIn, ResultsOut, SendsIn } from "./wire.js";
 
 const REASON_BYTES_MAX = 1000;
 /**
  * The limits of a nack's traceback: an error and its causes. 8 stacks of 2,000 bytes fit the size that nodes accept.
  */
 const TRACEBACK = { errorsMax: 8, bytesEach: 2000 };
-/**
- * The delay before a failed message is redelivered, if its queue has no backoff. Without this delay, a handler that
- * always fails would get the same message hundreds of times a second.
- */
-const RETRY_DELAY_MS = 1000;
 /** The longest delay that the cluster accepts: ten years. */
 const DELAY_MS_MAX = 10 * 366 * 24 * 3_600_000;
-/** How long the queue's settings are cached. */
-const SETTINGS_AGE_MS_MAX = 10_000;
 
 export class Settler {
-  #settings: Partial<QueueOut["settings"]> = {};
-  #settingsAt = -Infinity;
   #batch: { receipts: string[]; result: Promise<Result<ResultsOut>> } | undefined;
 
   constructor(
     private readonly queue: string,
     private readonly post: Post,
   ) {}
-
-  /** Cache the queue's settings, which decide the delay of a nack. */
-  setSettings(settings: QueueOut["settings"]): void {
-    this.#settings = settings;
-    this.#settingsAt = performance.now();
-  }
-
-  async #refreshSettings(): Promise<void> {
-    if (performance.now() - this.#settingsAt <= SETTINGS_AGE_MS_MAX) return;
-    try {
-      this.setSettings((await this.post<QueueOut>({ method: "GET" })).document.settings);
-    } catch (error) {
-      if (!(error instanceof APIError)) throw error; // A refusal must not prevent the nack.
-    }
-  }
 
   /** Ack a message. Plain acks from one turn of the event loop share a request. Rejects with `LeaseLost`. */
   async ack(receipt: string, note: string | undefined): Promise<void> {
@@ -85,11 +61,9 @@ export class Settler {
   }
 
   async nack(receipt: string, error: unknown): Promise<void> {
-    await this.#refreshSettings();
     const body: NackIn = { receipts: [receipt], reason: reasonOf(error) };
     if (error instanceof RetryLater) return this.#postpone(body, error.delayMs);
     if (error instanceof DeadLetter) body.give_up = true;
-    else if (!this.#settings.backoff) body.delay_ms = RETRY_DELAY_MS;
     const traceback = tracebackOf(error);
     await this.post({ route: "/nack", body: traceback ? { ...body, traceback } : body }).catch((refusal: unknown) => {
       if (!traceback || !(refusal instanceof APIError)) throw refusal;
@@ -102,8 +76,7 @@ export class Settler {
     const isValid = delayMs <= DELAY_MS_MAX;
     // A rate limit refunds a message that returns without a delay. But this handler has run, and may have called the
     // service that the limit protects.
-    const hasRate = this.#settings.rate ?? this.#settings.group_rate;
-    const delay_ms = Math.max(isValid ? delayMs : 0, hasRate ? 1 : 0);
+    const delay_ms = isValid ? Math.max(delayMs, 1) : 0;
     await this.post({ route: "/nack", body: { ...body, failed: false, delay_ms } });
     if (!isValid)
       throw new RangeError(`The message was returned without its delay of ${delayMs} ms. Give at most ten years.`);

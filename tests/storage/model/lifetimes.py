@@ -97,4 +97,4 @@ class Lifetimes:
         if self.model.level >= 8:
             message.start_ms = self.model.now_ms
             if ttl_ms := self.own_ttl_ms(queue, message):
-                message.ttl_ms, message.expires_ms = ttl_ms, self.model.now_ms + ttl_ms
+                message.ttl_ms, message.expires_ms = ttl_ms, max(self.model.now_ms, message.due_ms) + ttl_ms

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from tests.storage.model import references
 from tests.storage.model.access_keys import AccessKeys
 from tests.storage.model.calendar_time import Calendar
+from tests.storage.model.dead_letters import DeadLetters, expired_before
 from tests.storage.model.filter_indexes import Indexing
 from tests.storage.model.idempotency import IdempotencyRecords, has_misplaced_keys
 from tests.storage.model.lifetimes import Lifetimes
@@ -56,9 +57,8 @@ from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Na
 from trimaran.storage.operations.timers import SetCalendar, TimersRun
 from trimaran.storage.operations.topics import DeleteSubscription, DeleteTopic, PutSubscription, PutTopic
 from trimaran.storage.operations.transactions import Committed, Transaction
-from trimaran.storage.options import Options
-from trimaran.storage.records import DEAD, DeadLetterInfo
-from trimaran.storage.rules.dead_letters import EXPIRED, LEASE_ENDED, backoff_ms
+from trimaran.storage.rules.dead_letters import EXPIRED, LEASE_ENDED
+from trimaran.storage.rules.releases import backoff_ms
 from trimaran.storage.rules.settle import NACKED
 
 NO_USE = StartRedrive | CancelRedrive | DeactivateConsumer
@@ -89,6 +89,7 @@ class Naive:
         self.schedules = Schedules(self)
         self.registrations = Registrations(self)
         self.quotas = Quotas(self)
+        self.dead_letters = DeadLetters(self)
         self.redrives = Redrives(self)
         self.indexing = Indexing(self)
         self.links = Links(self)
@@ -443,14 +444,19 @@ class Naive:
                             message.consumer = ""
                     else:
                         queue.counts.nacked += 1
-                    delay_ms = operation.delay_ms
-                    # the rules draw jitter per segment, which the model cannot reproduce, so it uses none
-                    if delay_ms < 0:
-                        delay_ms = backoff_ms(queue.settings, message.attempts, 0, 0)
+                    delay_ms = self.nack_delay_ms(queue, operation, message)
                     self.release(
                         queue, message, delay_ms, operation.reason or NACKED, operation.give_up, operation.traceback
                     )
         return stale
+
+    def nack_delay_ms(self, queue: Queue, nack: Nack, message: Message) -> int:
+        if nack.delay_ms >= 0 or (nack.unseen and self.level >= 14):
+            return max(0, nack.delay_ms)
+        if queue.settings.backoff is not None:
+            # the rules draw jitter per segment, which the model cannot reproduce, so it uses none
+            return backoff_ms(queue.settings.backoff, message.attempts, 0, 0)
+        return min(15_000, 1000 * 2 ** (message.attempts - 1)) if self.level >= 14 else 0
 
     def end_leases(self, queue: Queue, operation: EndLeases) -> Settled:
         """A lease ends only if it has the token and the expiry with which it was found."""
@@ -497,12 +503,12 @@ class Naive:
         if message.receipt and (message.dead is None or message.redriven):
             message.traceback = traceback
         if is_last or (attempts_max and message.attempts >= attempts_max):
-            if self.move(queue, message, why, is_last, traceback):
+            if self.dead_letters.move(queue, message, why, is_last, traceback):
                 pass
             elif self.level < 8 and self.lifetimes.is_over(queue, message):
                 self.expire(queue, message)
             else:
-                self.keep_dead(queue, message, why, traceback)
+                self.dead_letters.keep(queue, message, why, traceback)
         elif delay_ms:
             message.due_ms = self.now_ms + delay_ms
         elif self.lifetimes.is_over(queue, message):
@@ -511,81 +517,13 @@ class Naive:
 
     def expire(self, queue: Queue, message: Message) -> None:
         queue.counts.expired += 1
-        is_dead_letter = queue.settings.on_expiry == "dead_letter" and self.expired_before(message) < 3
-        if is_dead_letter and self.move(queue, message, EXPIRED):
+        is_dead_letter = queue.settings.on_expiry == "dead_letter" and expired_before(message) < 3
+        if is_dead_letter and self.dead_letters.move(queue, message, EXPIRED):
             return
         if is_dead_letter and self.level >= 8 and message.state != "dead":
-            self.keep_dead(queue, message, EXPIRED)
+            self.dead_letters.keep(queue, message, EXPIRED)
         else:
             self.remove(queue, message, "expired")
-
-    def keep_dead(self, queue: Queue, message: Message, why: str, traceback: str = "") -> None:
-        message.traceback = traceback
-        message.due_ms, message.dead, message.redriven = DEAD, self.dead(queue, message, why), 0
-        queue.counts.given_up += 1
-        self.given_up += 1
-        self.touched(queue, message)
-
-    def dead(self, queue: Queue, message: Message, why: str) -> DeadLetterInfo:
-        name = next(name for name, each in self.queues.items() if each is queue)
-        delivered = (name, message.message_id, why, message.attempts, message.consumer)
-        expired = self.expired_before(message) + 1 if why == EXPIRED else 0
-        return DeadLetterInfo(*delivered, message.sent_ms, message.first_ms, message.last_ms, self.now_ms, expired)
-
-    def expired_before(self, message: Message) -> int:
-        """Return how many times in a row the message was moved on expiry without a delivery in between."""
-        return 0 if message.dead is None or message.redriven or message.attempts else message.dead.expired
-
-    def destination(self, queue: Queue, count: int, size: int) -> Queue | None:
-        destination = self.queues.get(queue.settings.dead_letter_queue or "")
-        if destination is None or destination is queue or destination.settings.fifo != queue.settings.fifo:
-            return None
-        return destination if destination.has_capacity(count, size) else None
-
-    def move(self, queue: Queue, message: Message, why: str, is_final: bool = False, traceback: str = "") -> bool:
-        """Move a message to the dead-letter queue, if that can accept it."""
-        destination = self.destination(queue, 1, message.bytes)
-        if destination is None or (destination.settings.fifo and not message.options.group):
-            return False
-        queue.counts.given_up += 1
-        self.given_up += 1
-        message.traceback = traceback
-        moved = self.transfer(queue, message, destination, self.dead(queue, message, why), why=why)
-        if self.level >= 8 and message.receipt and not is_final:
-            queue.forwards[message.message_id] = message.receipt, moved, self.now_ms + limits.LATE_ACK_MS
-        return True
-
-    def transfer(
-        self,
-        queue: Queue,
-        message: Message,
-        destination: Queue,
-        dead: DeadLetterInfo | None,
-        due_ms: int = 0,
-        why: str = "",
-    ) -> Message:
-        old = message.options
-        kept = Options(
-            0 if destination.settings.groups else old.priority,
-            old.group,
-            old.key,
-            dedup_id=old.dedup_id,
-            schedule=old.schedule,
-            occurrence_ms=old.occurrence_ms,
-            producer=old.producer,
-        )
-        moved = Message(destination.next_id, message.content, self.now_ms, kept, due_ms=due_ms, dead=dead)
-        self.lifetimes.moved(queue, message, moved)
-        if self.level >= 10:
-            moved.origin = message.origin_in(self.name_of(queue))
-        moved.topic, moved.publish_id = message.topic, message.publish_id
-        moved.traceback, moved.sender = message.traceback, message.sender
-        moved.rank = rank(destination.settings, kept.priority, self.now_ms)
-        self.arrive(destination, moved, "moved_in")
-        self.links.join(*(name for name, each in self.queues.items() if each is queue or each is destination))
-        destination.activity.use(self.now_ms)
-        self.remove(queue, message, "moved", why)
-        return moved
 
     def losses_are_over(self, queue: Queue) -> bool:
         acked_since = queue.counts.acked - queue.losses[0][0]

@@ -69,6 +69,8 @@ class Task:
     moved: list[tuple[str, int, int]] = field(default_factory=list)
     """Name and number of the queue, and the id there, of each message moved."""
     back: int = 0
+    held: int = 0
+    skipped: int = 0
     moves_ready: bool = False
 
     def end(self, state: str, now_ms: int, cause: str = "", detail: str = "") -> None:
@@ -256,7 +258,10 @@ class Redrives:
             is_done = step.upto >= task.until_id - 1
         if task.state == "running":
             task.after, task.target = step.upto, step.target
-            if is_done:
+            task.held, task.skipped = task.held + step.held, task.skipped + step.skipped
+            if is_done and self.is_futile(queue, task):
+                task.end("stopped", self._naive.now_ms, refusals.REDRIVE_NOTHING_MOVED)
+            elif is_done:
                 task.end("done", self._naive.now_ms)
         return Done()
 
@@ -268,7 +273,7 @@ class Redrives:
         if not name:
             return
         target = naive.queues.get(name)
-        if target is None or target.settings.fifo != queue.settings.fifo:
+        if target is None or not self.fits_kind(queue, message, target):
             code = refusals.REDRIVE_TO_NOT_FOUND if target is None else refusals.REDRIVE_TO_KIND
             task.end("stopped", naive.now_ms, code, name)
             return
@@ -280,7 +285,7 @@ class Redrives:
             naive.touched(queue, message)
         elif target.has_capacity(1, message.bytes):
             why = message.dead.reason if message.dead is not None else ""
-            moved = naive.transfer(queue, message, target, message.dead, why=why)
+            moved = naive.dead_letters.transfer(queue, message, target, message.dead, why=why)
             naive.lifetimes.redriven(target, moved)
         else:
             task.end("stopped", naive.now_ms, refusals.REDRIVE_TO_FULL, name)
@@ -288,6 +293,19 @@ class Redrives:
         moved.redriven = task.number
         task.moved.append((name, target.number, moved.message_id))
         task.bucket.use(task.operation.rate, naive.now_ms)
+
+    def fits_kind(self, queue: Queue, message: Message, target: Queue) -> bool:
+        if self._naive.level < 14:
+            return target.settings.fifo == queue.settings.fifo
+        return bool(message.options.group) or not target.settings.fifo
+
+    def is_futile(self, queue: Queue, task: Task) -> bool:
+        if self._naive.level < 14:
+            return False
+        if task.operation.undo:
+            return task.messages > 0 and not task.back
+        found = task.held or (task.skipped and not (queue.counts.sent and queue.counts.acked))
+        return task.operation.selection != "all" and bool(found) and not task.moved
 
     def _back(self, queue: Queue, task: Task, place: tuple[str, int], message_id: int) -> None:
         naive, source = self._naive, self._naive.queues.get(place[0])
@@ -304,7 +322,7 @@ class Redrives:
         elif queue.has_capacity(1, message.bytes):
             dead = message.dead
             due_ms = DEAD if dead is not None and dead.queue == here else 0
-            naive.transfer(source, message, queue, dead, due_ms)
+            naive.dead_letters.transfer(source, message, queue, dead, due_ms)
         else:
             task.end("stopped", naive.now_ms, refusals.REDRIVE_TO_FULL, here)
             return

@@ -4,6 +4,7 @@ from hashlib import sha256
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from tests.storage.model.dead_letters import oldest_ready
 from tests.storage.model.state import Body, Message, Queue, rank
 from trimaran.storage.limits import DEDUP_MOVES_MAX
 from trimaran.storage.operations import refusals
@@ -11,7 +12,6 @@ from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.options import Options
-from trimaran.storage.rules.dead_letters import OVERFLOW
 
 if TYPE_CHECKING:
     from tests.storage.model.naive import Naive
@@ -26,16 +26,18 @@ class Sending:
         self.topic = ""
         """The topic whose messages are being added."""
 
-    def send(self, queue: Queue, operation: Send, bodies: list[Body], is_deduplicated: bool = False) -> Outcome:
+    def send(
+        self, queue: Queue, operation: Send, bodies: list[Body], is_deduplicated: bool = False, is_checked: bool = True
+    ) -> Outcome:
         options = [run.options for run in operation.runs for _ in range(run.count)] or [Options()] * operation.count
         counted = operation.counted or [len(body) for body, _ in bodies]
         if not bodies or {len(bodies), len(options), len(counted)} != {operation.count}:
             return Refused(refusals.MALFORMED)
         settings = queue.settings
-        for position, size in enumerate(counted):
+        for position, size in enumerate(counted) if is_checked else ():
             if size > settings.body_bytes_max:
                 return Refused(refusals.BODY_TOO_LARGE, settings.body_bytes_max, position)
-        for position, option in enumerate(options):
+        for position, option in enumerate(options) if is_checked else ():
             if settings.fifo and not option.group:
                 return Refused(refusals.GROUP_REQUIRED, 0, position)
             if settings.dedup_by == "required_id" and not option.dedup_id:
@@ -49,8 +51,8 @@ class Sending:
         limited = [option for option, original in zip(options, originals, strict=True) if original is None]
         if settings.count_only_ready:
             limited = [option for option in limited if not self.due_ms(queue, option)]
-        refused = self.ensure_capacity(queue, len(limited), sum(len(body) + len(rest) for body, rest in new))
-        if refused is not None:
+        size = sum(len(body) + len(rest) for body, rest in new)
+        if is_checked and (refused := self.ensure_capacity(queue, len(limited), size)) is not None:
             return refused
         for option in options:
             self._naive.registrations.saw("producer", option.producer)
@@ -140,25 +142,10 @@ class Sending:
             return refused
         excess = queue.excess(count)
         excess_bytes = queue.bytes + size - settings.bytes_max if settings.bytes_max else 0
-        leaving: list[Message] = []
-        for message in queue.messages:
-            if message.state == "ready" and (
-                len(leaving) < excess or sum(each.bytes for each in leaving) < excess_bytes
-            ):
-                leaving.append(message)
+        leaving = oldest_ready(queue, excess, excess_bytes)
         if len(leaving) < excess or sum(each.bytes for each in leaving) < excess_bytes:
             return refused
-        if settings.overflow == "dead_letter":
-            destination = self._naive.destination(queue, len(leaving), sum(each.bytes for each in leaving))
-            if destination is None:
-                return refused
-        for message in leaving:
-            if settings.overflow == "dead_letter":
-                self._naive.move(queue, message, OVERFLOW)
-            else:
-                queue.counts.dropped += 1
-                self._naive.remove(queue, message, "dropped")
-        return None
+        return None if self._naive.dead_letters.evict(queue, leaving) else refused
 
     def due_ms(self, queue: Queue, option: Options) -> int:
         now_ms = self._naive.now_ms

@@ -3,7 +3,7 @@
 import copy
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
@@ -19,6 +19,7 @@ from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.topics import DeleteSubscription, DeleteTopic, PutSubscription, PutTopic, TopicPut
 from trimaran.storage.options import Options, Run
 from trimaran.storage.records import Original, Placed, Routed
+from trimaran.storage.rules.dead_copies import REASONS
 
 if TYPE_CHECKING:
     from tests.storage.model.naive import Naive
@@ -43,6 +44,17 @@ class Topic:
     """(id, time, routes) of each message."""
     originals: dict[tuple[str, str], Original] = field(default_factory=dict)
     """(group or nothing, dedup id) → the last message that was published with it."""
+
+
+class Copies(NamedTuple):
+    """The messages of a publish that one subscription gets, by their positions in `wishes` and `form`."""
+
+    topic: Topic
+    topic_name: str
+    subscription: PutSubscription
+    positions: list[int]
+    wishes: list[Options]
+    form: list[Body]
 
 
 @dataclass
@@ -154,6 +166,7 @@ class Topics:
             if matches[name] and is_needed and not (has_queue or operation.skips_missing_queues):
                 return Refused(refusals.SUBSCRIBED_QUEUE_MISSING, detail=name, queue=subscription.queue)
         before, seen, routed = copy.deepcopy(self.model.queues), dict(self.model.registrations.known), []
+        given_up, links = self.model.given_up, self.model.links.pairs
         served: set[tuple[str, int]] = set()
         for name, subscription in sorted(topic.subscriptions.items()):
             if MARK in subscription.queue and subscription.pattern == PENDING:
@@ -168,19 +181,20 @@ class Topics:
                 served |= {(subscription.queue, position) for position in wanted}
                 if instead is not None:
                     refused = [each for each in wanted if len(form[each][0]) > queue.settings.body_bytes_max]
-            takers = [(queue, [each for each in wanted if each not in refused]), (instead, refused)]
-            for destination, mine in takers:
+            cause = refusals.QUEUE_NOT_FOUND if queue is None else refusals.BODY_TOO_LARGE
+            takers = [(queue, [each for each in wanted if each not in refused], ""), (instead, refused, cause)]
+            for destination, mine, cause in takers:
                 if destination is None or not mine:
                     continue
-                reported = self.send(topic, operation.topic, destination, mine, requests, form)
-                may_divert = destination is queue and instead is not None and not operation.is_combined
-                if isinstance(reported, Refused) and may_divert:
-                    destination, reported = instead, self.send(topic, operation.topic, instead, mine, requests, form)
-                to = next(each for each, known in self.model.queues.items() if known is destination)
+                copies = Copies(topic, operation.topic, subscription, mine, requests, form)
+                reported = self.deliver(copies, destination, cause)
+                if isinstance(reported, Refused) and not cause and instead is not None and not operation.is_combined:
+                    reported = self.deliver(copies, instead, reported.code)
                 if isinstance(reported, Refused):
-                    self.model.queues, self.model.registrations.known = before, seen
-                    return msgspec.structs.replace(reported, queue=to)
-                routed.append(Routed(name, to, reported))
+                    self.model.queues, self.model.registrations.known, self.model.given_up = before, seen, given_up
+                    self.model.links.pairs = links
+                    return reported
+                routed += reported
         earlier = {message_id: routes for message_id, _, routes in topic.routes}
         for position, original in repeats.items():
             here = original.message_id - topic.next_id
@@ -227,21 +241,49 @@ class Topics:
         queue = self.model.queues.get(name)
         return queue if queue is not None and (topic.fifo or not queue.settings.fifo) else None
 
-    def send(
-        self, topic: Topic, name: str, queue: Queue, mine: list[int], wishes: list[Options], form: list[Body]
-    ) -> list[Placed] | Refused:
-        """Send messages, by their positions, to one queue."""
+    def deliver(self, copies: Copies, queue: Queue, cause: str) -> list[Routed] | Refused:
+        """Add copies to a queue. With a `cause`, they are dead letters of the subscribed queue from level 14 on."""
+        model, subscription = self.model, copies.subscription
+        name, dead_letters = model.name_of(queue), model.dead_letters
+        are_dead = cause and model.level >= 14 and name != subscription.queue
+        if not are_dead or cause == refusals.QUEUE_NOT_FOUND:
+            first_id = queue.next_id
+            placed = self.send(copies, queue)
+            if isinstance(placed, Refused):
+                return msgspec.structs.replace(placed, queue=name)
+            for message in [each for each in queue.messages if are_dead and each.message_id >= first_id]:
+                dead = dead_letters.info(queue, message, REASONS[cause])
+                message.dead = msgspec.structs.replace(dead, queue=subscription.queue, message_id=message.publish_id)
+            return [Routed(subscription.name, name, placed)]
+        subscribed = model.queues[subscription.queue]
+        sizes = [sum(map(len, copies.form[position])) for position in copies.positions]
+        if not dead_letters.can_take(queue, sizes, (subscribed,)):
+            what = "messages_max" if queue.excess(len(sizes)) > 0 else "bytes_max"
+            return Refused(refusals.QUEUE_FULL, getattr(queue.settings, what), detail=what, queue=name)
+        new, duplicates = [], []
+        for each in self.send(copies, subscribed, is_checked=False):
+            if each.duplicate:
+                duplicates.append(each)
+            else:
+                moved = dead_letters.give_up(
+                    subscribed, model.found(subscribed, each.message_id), queue, REASONS[cause]
+                )
+                new.append(msgspec.structs.replace(each, message_id=moved.message_id))
+        return [Routed(subscription.name, *each) for each in ((name, new), (subscription.queue, duplicates)) if each[1]]
+
+    def send(self, copies: Copies, queue: Queue, is_checked: bool = True) -> list[Placed] | Refused:
+        topic, name, _, mine, wishes, form = copies
         wanted = [wishes[position] for position in mine]
-        if queue.settings.groups:
+        if queue.settings.groups and is_checked:
             wanted = [msgspec.structs.replace(params, priority=0) for params in wanted]
         window_ms = 0
-        if topic.fifo and not queue.settings.fifo:
+        if topic.fifo and not queue.settings.fifo and is_checked:
             wanted = [msgspec.structs.replace(params, group="") for params in wanted]
             window_ms = TOPIC_DEDUP_MS if self.model.level < 8 else 0
         first_id = queue.next_id
         send = Send("", len(mine), [Run(1, params) for params in wanted], [], window_ms)
         self.model.sending.topic = next(name for name, each in self.known.items() if each is topic)
-        outcome = self.model.sending.send(queue, send, [form[position] for position in mine], topic.fifo)
+        outcome = self.model.sending.send(queue, send, [form[position] for position in mine], topic.fifo, is_checked)
         self.model.sending.topic = ""
         if isinstance(outcome, Refused):
             return msgspec.structs.replace(
