@@ -39,7 +39,6 @@ def test_blocking_and_async_classes_have_the_same_methods() -> None:
         "logs_failure",
         "mark_lost",
         "post_nack",
-        "receive_wait_s",
         "settle",
         "starts_span",
         "traceback",

@@ -445,14 +445,8 @@ async def test_lease_deadline_is_the_one_that_the_node_reports(
             assert before_s <= message.lease_deadline_s - expected_s <= leases.now_s()
 
 
-async def test_message_that_always_fails_is_delayed_on_a_default_queue(
-    queue: AsyncQueue[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("trimaran.client.failure_delays.FIRST_DELAY_S", 3600)
+async def test_failed_message_is_delayed_on_a_default_queue(queue: AsyncQueue[str]) -> None:
     await queue.send("bad")
-    states = []
-    for _ in range(6):
-        async with (await queue.receive_batch())[0]:
-            raise ConnectionError
-        states += await state(queue)
-    assert states == [("bad", "ready")] * 5 + [("bad", "delayed")]
+    async with (await queue.receive_batch())[0]:
+        raise ConnectionError
+    assert await state(queue) == [("bad", "delayed")]

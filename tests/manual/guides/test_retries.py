@@ -2,8 +2,6 @@
 
 import re
 import shlex
-from types import SimpleNamespace
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -13,9 +11,8 @@ from tests.manual.pages import ROOT
 from trimaran.api.aws.sns.delivery_policies import _RetryPolicy
 from trimaran.api.push.target import DEFAULT_BACKOFF
 from trimaran.cli.main import run
-from trimaran.client import failure_delays
 from trimaran.client.client import RETRY_TIMEOUT_S
-from trimaran.storage.rules.dead_letters import backoff_ms
+from trimaran.storage.rules import releases
 from trimaran.storage.settings import Backoff, QueueSettings
 from trimaran.tasks import retries
 from trimaran.tasks.queue_setup import DEFAULT_QUEUE_SETTINGS
@@ -51,7 +48,8 @@ def fixed(attempts, delay_s):
 def doubling(attempts, backoff):
     assert backoff.kind == "exponential"
     first, longest = duration(backoff.base_ms / 1000), duration(backoff.max_ms / 1000)
-    return [str(attempts or "Unlimited"), first, "Doubles", longest, f"Up to {backoff.jitter_percent}% shorter"]
+    jitter = f"Up to {backoff.jitter_percent}% shorter" if backoff.jitter_percent else "None"
+    return [str(attempts or "Unlimited"), first, "Doubles", longest, jitter]
 
 
 def typescript_ms(file, pattern):
@@ -60,39 +58,16 @@ def typescript_ms(file, pattern):
 
 def test_retry_defaults_of_queues_tasks_and_push_are_those_of_the_code():
     of_task_queue = Backoff(**DEFAULT_QUEUE_SETTINGS["backoff"])
-    of_worker = Backoff(
-        base_ms=1000 * retries.DEFAULT_BACKOFF_S,
-        max_ms=1000 * retries.BACKOFF_MAX_S,
-        jitter_percent=round(100 * retries.JITTER),
-    )
     sns = _RetryPolicy()
     (sns_delay_s,) = set(sns.delays_s)
     expected = {
-        "without `backoff`": fixed(QUEUE_ATTEMPTS, backoff_ms(QueueSettings(), 1, 1, 1)),
+        "that nacks": doubling(QUEUE_ATTEMPTS, releases.DEFAULT_BACKOFF),
         "`backoff={}`": doubling(QUEUE_ATTEMPTS, Backoff()),
-        "TypeScript": fixed(QUEUE_ATTEMPTS, typescript_ms("settler.ts", "const RETRY_DELAY_MS =") / 1000),
         "its application created": doubling(DEFAULT_QUEUE_SETTINGS["attempts_max"], of_task_queue),
-        "without retry settings": doubling(QUEUE_ATTEMPTS, of_worker),
         "Push": doubling(QUEUE_ATTEMPTS, DEFAULT_BACKOFF),
         "SNS": fixed(sns.num_retries + 1, sns_delay_s),
     }
     assert {name: defaults(name) for name in expected} == expected
-
-
-async def test_retry_defaults_of_a_python_handler_are_those_of_the_code():
-    nodes = SimpleNamespace(request=AsyncMock(return_value=SimpleNamespace(document={"settings": {}})))
-    chooser = failure_delays.FailureDelays(nodes, "", None)
-    delays_s = [await chooser.after(attempt, 3600) for attempt in range(1, 30)]
-    first_s, second_s, *_, longest_s = filter(None, delays_s)
-    first = f"{duration(first_s)}, from the {delays_s.index(first_s) + 1}th failure"
-    assert second_s == 2 * first_s
-    assert defaults("Python") == ["Unlimited", first, "Doubles", duration(longest_s), "None"]
-
-    nodes.request.return_value.document["settings"] = {"attempts_max": 30}
-    chooser = failure_delays.FailureDelays(nodes, "", None)
-    first_s, second_s, *_, longest_s = [await chooser.after(attempt, 3600) for attempt in range(1, 30)]
-    assert second_s == 2 * first_s
-    assert defaults("`attempts_max`") == ["That limit", duration(first_s), "Doubles", duration(longest_s), "None"]
 
 
 def test_retry_timeouts_of_requests_are_those_of_the_code():
@@ -136,8 +111,7 @@ def test_retries_docs_commands_give_the_delays_that_the_page_shows(client):
         backoffs.append(queue.info()["settings"].get("backoff"))
 
     def delays(backoff):
-        settings = QueueSettings(backoff=Backoff(**backoff))
-        return [duration(backoff_ms(settings, attempt, 1, 2) / 1000) for attempt in range(1, 6)]
+        return [duration(releases.backoff_ms(Backoff(**backoff), attempt, 1, 2) / 1000) for attempt in range(1, 6)]
 
     assert delays(backoffs[1] | {"jitter_percent": 0}) == table(PAGE, "Wait between attempts")[1][1:]
     assert delays(backoffs[2]) == ["30 s"] * 5
