@@ -148,8 +148,8 @@ def test_delivery_order_is_send_order_also_after_a_release(shard: Shard) -> None
     shard.send("d")
     assert shard.receive(2) == ["a", "b"]
     assert shard.receive(1, token=2) == ["c"]
-    shard.do(Nack("q", [claim(3, token=2)]))
-    shard.do(Nack("q", [claim(1)]))
+    shard.do(Nack("q", [claim(3, token=2)], 0))
+    shard.do(Nack("q", [claim(1)], 0))
     assert shard.receive(token=3) == ["a", "c", "d"]
 
 

@@ -274,7 +274,7 @@ def test_raised_retention_applies_to_messages_that_the_sweep_has_passed() -> Non
     life.add(1, Receive("a", 1, 10 * MINUTE_MS, token=1))
     life.run_timers_to_the_end(MINUTE_MS, 4)
     life.add(1, PutQueue("a", QueueSettings(retention_ms=2 * MINUTE_MS)))
-    life.add(1, Nack("a", [Claim(1, 1, 1)]))
+    life.add(1, Nack("a", [Claim(1, 1, 1)], 0))
     assert life.model.queues["a"].count("ready") == 1
     life.run_timers_to_the_end(MINUTE_MS, 4)
     assert life.model.queues["a"].messages == []
@@ -291,7 +291,7 @@ def test_receive_ends_at_a_large_requeued_message_at_any_position(is_nacked: boo
     for token in (1, 2):
         life.add(1, Receive("a", 1, 1000, token))
         if is_nacked:
-            life.add(1, Nack("a", [Claim(token, 1, 1)]))
+            life.add(1, Nack("a", [Claim(token, 1, 1)], 0))
         else:
             life.run_some_timers(1000, 1)
     life.add(1, Receive("a", 9, 1000, token=3))
