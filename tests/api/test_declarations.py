@@ -12,10 +12,9 @@ from tests.api.keys import basic, keyed_gateway, make_granted_key, make_key
 from tests.api.test_grants import ADMIN, asked, ready
 from tests.api.validated_requests import ask
 from tests.aws.callers import JOBS, KEY_ID, NEWS, SECRET, Caller, refused
-from trimaran import AccessDenied, AsyncClient
+from trimaran import AccessDenied, APIError, AsyncClient
 from trimaran.dramatiq import TrimaranBroker as DramatiqBroker
 from trimaran.taskiq import TrimaranBroker as TaskiqBroker
-from trimaran.tasks import App
 
 KEY = f"{KEY_ID}:{SECRET}"
 TICK = {"queue": "jobs", "every_ms": 60_000, "message": {"body": "hush"}}
@@ -76,16 +75,46 @@ async def test_declaration_through_sns_finds_a_topic_and_a_subscription(node):
     assert (await refused(sns, "Subscribe", **subscription | {"Endpoint": f"{JOBS}2"}))[0] == 403
 
 
-async def test_declaration_by_the_client_compares_only_the_given_settings(node):
-    make_granted_key(node, KEY_ID, SECRET, "producer:queues/jobs,topics/news")
+async def test_declaration_by_the_client_runs_with_what_is_stored(node, caplog):
+    make_granted_key(node, KEY_ID, SECRET, "viewer:*")
     async with AsyncClient(f"http://127.0.0.1:{node.port}", key=KEY) as client:
-        await (await client.topic("news").create()).publish("a")
-        jobs = await client.queue("jobs").create()
+        news = await client.topic("news").create()
+        jobs = await client.queue("jobs", str).create()
         await jobs.create(lease=5)
-        with pytest.raises(AccessDenied):
+        await news.subscribe(jobs, name="all", where={"a": [1]})
+        assert caplog.messages == []
+        for _ in range(2):
             await jobs.create(lease=6)
-        await App(queues={"jobs": {"lease": 6}}).create_queue(jobs)  # tasks accept the stored settings
-        assert (await jobs.info())["settings"]["lease_ms"] == 5000
+            await news.subscribe(jobs, name="all", where={"a": [2]})
+            await client.schedule("tick").create(jobs, "hush", every=30)
+    kept = ["lease=5s", 'filter={"a":[1]}', "every=60s"]
+    assert all(value in warning for value, warning in zip(kept, caplog.messages, strict=True))
+
+
+async def test_declaration_by_the_client_fails_if_its_messages_would_have_no_place(node):
+    make_granted_key(node, KEY_ID, SECRET, "viewer:*")
+    await asked(node, ADMIN, "PUT", "/v1/queues/other", {})
+    async with AsyncClient(f"http://127.0.0.1:{node.port}", key=KEY) as client:
+        other = client.queue("other", str)
+        for declaration in (
+            client.queue("missing").create(),
+            client.topic("news").subscribe(other),
+            client.topic("news").subscribe(other, name="all"),
+            client.schedule("missing").create(other, "hush", every=60),
+            client.schedule("tick").create(other, "hush", every=60),
+        ):
+            with pytest.raises(AccessDenied):
+                await declaration
+
+
+async def test_declaration_that_contradicts_a_stored_setting_is_a_difference_and_an_invalid_one_an_error(node, caplog):
+    async with AsyncClient(f"http://127.0.0.1:{node.port}", key=f"{ADMIN}:{SECRET}") as client:
+        jobs = await client.queue("jobs").create(fair=True)
+        await jobs.create(ageing=60)
+        assert "trimaran queues set jobs ageing=60s" in caplog.text
+        for invalid in ({"atempts_max": 5}, {"attempts_max": -1}):
+            with pytest.raises(APIError, match="tempts_max"):
+                await jobs.create(**invalid)
 
 
 def send_with_celery(address, key):

@@ -20,6 +20,7 @@ from tests.client.test_kombu import queue_names
 from tests.waiting import WAIT_TIMEOUT_S, eventually_blocking
 from trimaran import APIError, Client
 from trimaran.adapters import kombu_settings
+from trimaran.client.names import sanitize_name
 
 cluster = test_kombu.cluster
 scenario = test_kombu.scenario
@@ -115,35 +116,44 @@ def test_kombu_rejected_messages_are_kept_and_do_not_use_up_a_limit(scenario, ar
     assert sum(len(scenario.states(name)) for name in queue_names(scenario.client)) == 4
 
 
-def test_kombu_older_release_of_a_program_does_not_undo_the_settings_of_the_newer(scenario, monkeypatch):
+def test_kombu_older_release_of_a_program_does_not_undo_the_settings_of_the_newer(scenario, monkeypatch, caplog):
     old, new = ({"attempts_max": count, "tags": {"release": str(count)}} for count in (5, 7))
     for arguments in (old, new, old):  # The old program reconnects.
         declare(scenario.connection, arguments)
     kombu_settings._APPLIED.clear()  # Both programs start again.
-    with pytest.raises(ValueError, match="trimaran queues set q attempts_max=5"):
-        declare(scenario.connection, old)
-    declare(scenario.connection, new)
+    for arguments in (new, old, old):
+        declare(scenario.connection, arguments)
+    assert caplog.text.count("trimaran queues set q attempts_max=5") == 1
     assert (settings_of(scenario)["attempts_max"], settings_of(scenario)["tags"]["release"]) == (7, "7")
     monkeypatch.setattr(kombu_settings, "REPLACED_KEPT_S", 0)
+    kombu_settings._APPLIED.clear()
     declare(scenario.connection, old)
     assert settings_of(scenario)["attempts_max"] == 5
 
 
-def test_kombu_declaration_that_would_drop_messages_is_refused(scenario):
+def test_kombu_declaration_that_would_drop_messages_is_not_applied(scenario, caplog):
     scenario.send("q", 1, 2, 3)
-    with pytest.raises(ValueError, match="drops up to 2 messages"):
-        declare(scenario.connection, {"x-max-length": 1})
+    declare(scenario.connection, {"x-max-length": 1})
+    assert (len(scenario.states("q")), "drops up to 2 messages" in caplog.text) == (3, True)
     declare(scenario.connection, {"x-max-length": 3})
+    assert settings_of(scenario)["messages_max"] == 3
 
 
-async def test_kombu_declaration_needs_the_right_to_change_settings_only_if_they_differ():
+async def test_kombu_program_runs_if_its_key_cannot_apply_a_setting_or_a_binding(caplog):
     def check(port):
         with Client(f"http://127.0.0.1:{port}", key=f"{ADMIN}:{SECRET}") as admin:
-            admin.queue("staging-q").create(attempts_max=5)
+            queue = admin.queue("staging-q").create(attempts_max=5)
+            admin.topic("staging-x").create().subscribe(queue, name=sanitize_name("q key"), pattern="#")
         with Connection(f"trimaran://127.0.0.1:{port}/staging", userid=KEY_ID, password=SECRET) as connection:
             declare(connection, {"attempts_max": 5})
-            with pytest.raises(ValueError, match="trimaran queues set staging-q attempts_max=7"):
-                declare(connection, {"attempts_max": 7})
+            assert caplog.messages == []
+            declare(connection, {"attempts_max": 7}).bind_to("x", "key")
+            Producer(connection).publish("x", exchange="x", routing_key="key", mandatory=True)
+            setting, binding = caplog.messages
+            assert "trimaran queues set staging-q attempts_max=7" in setting
+            assert "pattern=#" in binding
+            with pytest.raises(APIError, match="fifo"):
+                declare(connection, {"fifo": True})
 
     async with keyed_gateway() as node:
         make_granted_key(node, ADMIN, SECRET, "admin:*")

@@ -5,7 +5,7 @@ import pytest
 from tests.api.keys import make_key
 from tests.console.html_forms import button
 from tests.console.visitor import Visitor
-from trimaran import AsyncClient, Conflict
+from trimaran import AsyncClient
 from trimaran.tasks import App
 
 LOSS = "drops up to 37 messages older than the retention"
@@ -100,14 +100,13 @@ async def test_console_confirms_no_loss_that_its_review_did_not_show(operator):
 
 
 @pytest.mark.parametrize("declared", ["a", "b"])
-async def test_program_that_declares_a_loss_is_told_the_command_that_confirms_it(operator, declared):
+async def test_program_that_declares_a_loss_is_told_the_command_that_confirms_it(operator, declared, caplog):
     app = App(queue=declared, queues={"a": {"retention": 5400}, "b": {"dead_letter_queue": "a"}})
     async with AsyncClient(f"http://127.0.0.1:{operator.node.port}") as client:
-        with pytest.raises(Conflict, match=f"{LOSS}.*trimaran queues set a retention=5400s"):
-            await app.create_queue(client.queue(declared, str))
-        assert await remaining(operator) == 42
-        await operator.run(*COMMAND, "--yes")
         await app.create_queue(client.queue(declared, str))
+    assert LOSS in caplog.text
+    assert "trimaran queues set a retention=5400s" in caplog.text
+    assert await remaining(operator) == 42
 
 
 async def test_console_undoes_a_harmless_change_at_once(operator):

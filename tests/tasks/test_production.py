@@ -1,6 +1,5 @@
-"""What an application declares takes effect, or is refused with a command that works."""
+"""What an application declares takes effect, or is reported with a command that works."""
 
-import asyncio
 import logging
 import re
 import shlex
@@ -10,13 +9,11 @@ from types import ModuleType
 import pytest
 
 from tests.client.pages import read_page
-from trimaran import AccessDenied, Client, NotFound
+from trimaran import AccessDenied, Client, Conflict, NotFound
 from trimaran.cli.main import run
-from trimaran.client.background import in_background
 from trimaran.client.declarations import create_command, differences, set_command
 from trimaran.client.options import NESTED_DEFAULTS, encode_settings
 from trimaran.tasks import App, TaskFailed, Worker
-from trimaran.tasks.schedules import sync_schedules
 from trimaran.testing import InMemoryCluster
 
 APP_KEY = ["producer:orders*", "consumer:orders*"]
@@ -66,7 +63,7 @@ def operator(monkeypatch, capsys):
             found = run(words)
         output = capsys.readouterr()
         assert found == code, output
-        return output.err if code else output.out
+        return output.err if code in (1, 2) else output.out
 
     return command
 
@@ -111,7 +108,7 @@ def test_dead_letter_queue_is_consumed_if_it_is_named(named_by):
     assert "orders-dead" in Worker(app, queues=["orders-dead"] if named_by == "flag" else [])._queues
 
 
-def test_harmless_settings_that_the_key_cannot_apply_cause_one_warning_with_a_command(file, warnings, operator):
+def test_settings_that_the_key_cannot_apply_cause_one_warning_with_a_command(file, warnings, operator):
     declared = {"lease": 1.5, "retention": 3600, "tags": {"team": "it's ours"}}
     app, _ = shop(queues={"orders": declared})
     definitions = file("[queues.orders]\nretention = '1h'\ntags = { owner = 'operations' }")
@@ -127,20 +124,28 @@ def test_harmless_settings_that_the_key_cannot_apply_cause_one_warning_with_a_co
 
 
 @pytest.mark.parametrize(
-    ("queue", "setting", "value"),
-    [
-        ("orders", "fifo", True),
-        ("orders", "concurrency_max", 1),
-        ("orders", "retention", 3600),
-        ("orders-dead", "retention", 3600),
-    ],
+    ("queue", "setting", "value"), [("orders", "concurrency_max", 1), ("orders-dead", "retention", 3600)]
 )
-def test_settings_that_the_key_cannot_apply_stop_the_start(queue, setting, value, file):
-    app, _ = shop(queues=DEAD_LETTERS | {queue: {setting: value}})
-    definitions = file("[queues.orders]\ndead_letter_queue = 'orders-dead'\n[queues.orders-dead]")
-    cluster = InMemoryCluster(app, grants=APP_KEY, definitions=definitions)
-    with pytest.raises(AccessDenied, match=f"trimaran queues set {queue} {setting}="):
-        cluster.__enter__()
+def test_worker_runs_with_the_stored_settings_and_diff_names_them(
+    queue, setting, value, file, needs, operator, warnings
+):
+    app, ship = shop(queues=DEAD_LETTERS)
+    definitions = file(needs(app))
+    app.queues[queue] = app.queues.get(queue, {}) | {setting: value}
+    with InMemoryCluster(app, grants=APP_KEY, definitions=definitions) as client:
+        assert ship.enqueue(1).result(timeout=60) == 1
+        (warning,) = warnings()
+        assert f"trimaran queues set {queue} {setting}=" in warning
+        assert setting in operator(client, f"trimaran diff {file(needs(app))}", code=5)
+
+
+@pytest.mark.parametrize("grants", [APP_KEY, ["manager:*"]])
+@pytest.mark.parametrize("fifo", [True, False])
+def test_another_fifo_stops_the_start(fifo, grants, file):
+    app, _ = shop(queues={"orders": {"fifo": fifo}})
+    definitions = file(f"[queues.orders]\nfifo = {str(not fifo).lower()}")
+    with pytest.raises(Conflict, match="fifo"), InMemoryCluster(app, grants=grants, definitions=definitions):
+        pass
 
 
 def test_missing_queue_stops_the_start_with_a_command_that_creates_it(operator):
@@ -166,14 +171,13 @@ def test_missing_dead_letter_queue_causes_one_warning(file, warnings):
     assert sum("trimaran queues create orders-dead" in each for each in warnings()) == 1
 
 
-def test_too_few_attempts_stop_the_start_with_a_command_that_allows_them(file, operator):
-    app, _ = shop()
+def test_too_few_attempts_cause_one_warning_with_a_command_that_allows_them(file, operator, warnings):
+    app, ship = shop()
     app.task(queue="orders", name="retried", attempts=12)(lambda: None)
-    definitions = file("[queues.orders]\nattempts_max = 3")
-    with pytest.raises(AccessDenied) as denied, InMemoryCluster(app, grants=APP_KEY, definitions=definitions):
-        pass
-    with InMemoryCluster(definitions=definitions) as client:
-        operator(client, re.search(r"`(.*)`", str(denied.value))[1])
+    with InMemoryCluster(app, grants=APP_KEY, definitions=file("[queues.orders]\nattempts_max = 3")) as client:
+        assert ship.enqueue(1).result(timeout=60) == 1
+        (warning,) = warnings()
+        operator(client, warning.partition("run: ")[2])
         settings = client.queue("orders").info()["settings"]
     assert (settings["attempts_max"], settings["tags"]) == (12, {"default-task-attempts": "3 of 12"})
 
@@ -195,32 +199,19 @@ def test_worker_needs_a_default_queue_that_a_task_uses(file):
         pass
 
 
-@pytest.mark.parametrize("times", [{"every": 90.5}, {"cron": "0 9 * * MON-FRI", "time_zone": "Europe/Berlin"}])
-def test_schedule_that_the_key_cannot_store_stops_the_start_with_a_command(times, file, warnings, operator):
-    app, _ = shop()
-    grants = [*APP_KEY, "viewer:schedules/orders-*"]
-    with InMemoryCluster(app, worker=False, grants=grants, definitions=file("[queues.orders]")) as client:
-        app.task(queue="orders", name="sweep", **times)(lambda: None)
-        with pytest.raises(AccessDenied, match="schedule orders-sweep is missing") as denied:
-            in_background(asyncio.wait_for(Worker(app).run(), 10))
-        in_background(sync_schedules(app, app.client.core, ["other"]))
+@pytest.mark.parametrize("state", ["missing", "outdated", "unreadable"])
+def test_worker_runs_if_its_key_cannot_store_a_schedule(state, file, needs, operator, warnings):
+    (app, ship), (other_release, _) = shop(), shop()
+    app.task(queue="orders", name="sweep", every=60)(lambda: None)
+    if state != "missing":
+        other_release.task(queue="orders", name="sweep", every=90)(lambda: None)
+    grants = APP_KEY if state == "unreadable" else [*APP_KEY, "viewer:schedules/orders-*"]
+    with InMemoryCluster(app, grants=grants, definitions=file(needs(other_release))) as client:
+        assert ship.enqueue(1).result(timeout=60) == 1
         (warning,) = warnings()
-        operator(client, re.search(r"`(.*)`", str(denied.value))[1])
-        app.logged_warnings.clear()
-        in_background(sync_schedules(app, app.client.core, ["orders"]))
-    assert warnings() == [warning], "a current schedule causes no warning"
-
-
-def test_schedule_that_the_key_cannot_read_stops_the_start_with_the_grant(file, warnings):
-    app, _ = shop()
-    with InMemoryCluster(app, worker=False, grants=APP_KEY, definitions=file("[queues.orders]")) as client:
-        app.task(queue="orders", name="sweep", every=60)(lambda: None)
-        command = f"keys set {client.application_key.partition(':')[0]} --add-grant viewer:schedules/orders-sweep"
-        with pytest.raises(AccessDenied, match=command):
-            in_background(asyncio.wait_for(Worker(app).run(), 5))
-        in_background(sync_schedules(app, app.client.core, ["other"]))
-    (warning,) = warnings()
-    assert command in warning
+        assert "schedule orders-sweep" in warning
+        assert ("--add-grant viewer:schedules/orders-sweep" in warning) == (state == "unreadable")
+        assert "orders-sweep" in operator(client, f"trimaran diff {file(needs(app))}", code=5)
 
 
 def large_shop():

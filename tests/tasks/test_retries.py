@@ -5,7 +5,6 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from trimaran import AccessDenied
 from trimaran.tasks import App, RetryPolicy, TaskFailed, current_task
 from trimaran.testing import InMemoryCluster
 
@@ -93,20 +92,10 @@ async def test_attempts_that_the_queue_cannot_allow_are_reported(monkeypatch):
         await client.run_until_idle()
         job = await fail.aenqueue()
         await client.run_until_idle()
-        queue = await client.queue("tasks").create(attempts_max=2)
+        await client.queue("tasks").create(attempts_max=2)
         await client.run_until_idle(delayed=True)
         with pytest.raises(TaskFailed, match="attempts_max=2 is below the task's attempts=4"):
             await job.result(timeout=0)
-        request = client.nodes.request
-
-        async def read_only(method, *args, **kwargs):
-            if method != "GET":
-                raise AccessDenied(403, {})
-            return await request(method, *args, **kwargs)
-
-        monkeypatch.setattr(client.nodes, "request", read_only)
-        with pytest.raises(AccessDenied, match="attempts=4, but queue tasks has attempts_max=2"):
-            await app.create_queue(queue)
 
 
 @pytest.mark.parametrize("retry_on", [OSError, (KeyError, OSError), lambda error: not isinstance(error, ValueError)])

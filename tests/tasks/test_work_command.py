@@ -380,7 +380,8 @@ async def test_crash_of_a_process_that_is_being_replaced_is_recovered(work):
 
 @extended
 async def test_max_tasks_of_one_keeps_the_concurrency_limit_and_takes_large_arguments(work):
-    work.start("--max-tasks", "1", "--concurrency", "1")
+    await work.client.queue("steady").create(fair=True)  # This rules out the ageing that the worker declares.
+    work.start("--max-tasks", "1", "--concurrency", "1", WORK_DECLARES_AGEING="1")
     first = await unruly.waits.aenqueue("end")
     await work.has("waits", 1)
     jobs = [await unruly.measures.aenqueue("x" * 900_000) for _ in range(2)]
@@ -390,6 +391,7 @@ async def test_max_tasks_of_one_keeps_the_concurrency_limit_and_takes_large_argu
     assert len(work.runs("start")) == 1
     work.unblock("end")
     assert [await result(job) for job in (first, *jobs)] == ["end", 900_000, 900_000]
+    assert work.log.count("trimaran queues set steady ") == 1, "only the first process logs a difference"
 
 
 async def test_supervisor_is_present_for_its_process_but_not_for_one_that_cannot_start(work):

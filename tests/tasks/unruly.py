@@ -23,6 +23,8 @@ ATTEMPTS = int(os.environ.get("WORK_ATTEMPTS", "1"))
 app = App(queues={name: {"attempts_max": ATTEMPTS, "backoff": None} for name in ("tasks", "steady")})
 leaked: list[bytes] = []
 setter: ContextVar[str] = ContextVar("setter")
+if os.environ.get("WORK_DECLARES_AGEING"):
+    app.queues["steady"]["ageing"] = 60
 if os.environ.get("WORK_LOG_FORMAT"):
     logging.basicConfig(level=logging.INFO, format=os.environ["WORK_LOG_FORMAT"])
 if os.environ.get("WORK_IMPORT_ONCE"):  # Like an application that binds a port when it is imported.

@@ -26,7 +26,8 @@ from trimaran.adapters.kombu_virtual_hosts import VirtualHost
 from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.background import LOOP
 from trimaran.client.blocking import Client, Queue
-from trimaran.client.errors import AccessDenied, APIError, Conflict, NotFound, TrimaranError, Unavailable
+from trimaran.client.declarations import declare_queue, declare_sender
+from trimaran.client.errors import AccessDenied, APIError, NotFound, TrimaranError, Unavailable
 from trimaran.client.names import sanitize_name
 from trimaran.client.options import encode_settings
 from trimaran.common.threads import call_in_thread
@@ -40,8 +41,6 @@ A direct exchange must match those two characters literally, but the pattern of 
 wildcards. A binding for such a routing key therefore uses a filter on this attribute instead of a pattern.
 """
 EXPIRY = "delete_unused_after"
-REPLY_TAG = "reply-queue"
-"""The queue tag that tells the cluster not to report unread messages as a problem."""
 RENEWAL_INTERVAL_MAX_S = 60.0
 MISSING_QUEUE_INTERVAL_S = 2.0
 """How often a consumer checks whether someone else has recreated the consumer's deleted queue.
@@ -175,8 +174,6 @@ class Topology(virtual.Channel):
         tags = self._host.tags | declared.get("tags", {})
         if (exclusive or auto_delete) and not self._is_private(queue):
             tags[LIFETIME_TAG] = EXCLUSIVE if exclusive else AUTO_DELETE
-        if is_internal or exclusive:
-            tags[REPLY_TAG] = "true"
         unset = {name: value for name, value in defaults.items() if f"{name}_ms" not in declared}
         return unset | declared | {"tags": tags}
 
@@ -206,16 +203,16 @@ class Topology(virtual.Channel):
 
     def _create(self, queue: str, settings: dict[str, Any]) -> bool:
         """Create a queue. Returns False if another connection has just done so."""
-        path = self._queue(queue).core.path
-        try:
-            params = encode_settings(settings)
-            LOOP.run(self._client.core.nodes.request("PUT", path, params, only_new=True, by_program=True))
-        except Conflict as rejection:
-            if rejection.error_type != "queue-exists":
-                raise
+        nodes = self._client.core.nodes
+        if not LOOP.run(declare_queue(nodes, self._queue(queue).name, {}, initial=encode_settings(settings))):
             return False
         self._renewed_s[queue] = time.monotonic()
         return True
+
+    async def _change(self, queue: str, **settings: Any) -> None:
+        """Change settings that the transport itself needs. Unlike a declaration, this raises if it is refused."""
+        path = self._queue(queue).core.path
+        await self._client.core.nodes.request("PATCH", path, encode_settings(settings), by_program=True)
 
     def _is_private(self, queue: str) -> bool:
         """Whether no other connection can know a queue's name, so that the queue has no other consumer or owner."""
@@ -256,7 +253,7 @@ class Topology(virtual.Channel):
             LOOP.run(self._presence.end(name))
             raise
         if LIFETIME_TAG not in tags:
-            self._queue(queue).create(tags=tags | {LIFETIME_TAG: EXCLUSIVE})
+            LOOP.run(self._change(queue, tags=tags | {LIFETIME_TAG: EXCLUSIVE}))
         elif is_certain:
             self._queue(queue).purge()  # The messages of an exclusive queue end with its owner.
         return self._queue(queue).info()
@@ -280,7 +277,7 @@ class Topology(virtual.Channel):
         """
         if (info := self._info(queue)) and not info["settings"].get(f"{EXPIRY}_ms"):
             with suppress(APIError):
-                self._queue(queue).create(delete_unused_after=ABANDONED_AFTER_S)
+                LOOP.run(self._change(queue, delete_unused_after=ABANDONED_AFTER_S))
                 self._restorable.get(queue, {})[EXPIRY] = ABANDONED_AFTER_S
 
     async def _keep_alive(self, queue: str) -> None:
@@ -292,7 +289,7 @@ class Topology(virtual.Channel):
         while True:
             await asyncio.sleep(KEEP_ALIVE_INTERVAL_S)
             with suppress(TrimaranError):
-                await self._client.core.nodes.request("PATCH", self._queue(queue).core.path, {}, by_program=True)
+                await self._change(queue)
 
     async def _refresh(self, queue: str) -> None:
         """Read a queue's description from the cluster into `_infos`.
@@ -481,8 +478,9 @@ class Topology(virtual.Channel):
             params["pattern"] = "#"
         elif kind == "direct" and has_wildcards(routing_key):
             params |= {"pattern": "#", "filter": {LITERAL_KEY: [routing_key]}}
+        path = self._subscription(queue, exchange, routing_key)
         try:
-            self._put(self._subscription(queue, exchange, routing_key), params)
+            LOOP.run(declare_sender(self._client.core.nodes, f"the binding of {queue} to {exchange}", path, params))
         except APIError:
             # A failed binding stops a Celery worker, so warn about the queue's rules now.
             if (info := self._infos.get(queue)) and info["settings"]["fifo"]:

@@ -12,8 +12,8 @@ from urllib.parse import quote, urlencode
 from trimaran.client.base_client import BaseClient
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.batcher import Batcher
-from trimaran.client.declarations import differences, set_command
-from trimaran.client.errors import Conflict, Full, NotFound, Unavailable
+from trimaran.client.declarations import declare_queue
+from trimaran.client.errors import Conflict, NotFound, Unavailable
 from trimaran.client.leases import now_s
 from trimaran.client.messages import AsyncMessage, messages_of
 from trimaran.client.options import (
@@ -64,6 +64,9 @@ class AsyncQueue[T](BaseQueue[T], Portable):
     async def create(self, **settings: Unpack[Settings]) -> Self:
         """Create the queue, or update the given settings if it exists: `create(lease=60, attempts_max=5)`.
 
+        If the change is refused, the queue keeps its stored settings, and a warning is logged once. For example, the
+        access key may lack the right, or the change may drop messages.
+
         If a queue with `delete_unused_after` has deleted itself, it gets this client's subscriptions again.
 
         Args:
@@ -73,23 +76,11 @@ class AsyncQueue[T](BaseQueue[T], Portable):
             This queue handle.
 
         Raises:
-            Conflict: The settings would drop stored messages. The error names the command that confirms this.
+            APIError: The queue is missing and cannot be created, it has another `fifo`, or a setting is invalid.
         """
         params = encode_settings(settings)
         self._settings.forget()
-        try:
-            await self.client.nodes.request("PUT", self.path, params, only_new=True, by_program=True)
-        except Conflict as rejection:
-            if rejection.error_type != "queue-exists":
-                raise
-            if params:
-                await self._update(params)
-        except Full:  # A consumer that declares its queue must still start, because only consumers free space.
-            with suppress(NotFound):
-                if not differences((await self.info())["settings"], params):
-                    return self
-            raise
-        else:
+        if await declare_queue(self.client.nodes, self.name, params):
             await self._renew_subscriptions(restore=bool(params.get("delete_unused_after_ms")))
         return self
 
@@ -103,15 +94,6 @@ class AsyncQueue[T](BaseQueue[T], Portable):
                         await self.client.nodes.request("PUT", path, params, by_program=True)
                 else:
                     del made[name]
-
-    async def _update(self, params: dict[str, Any]) -> None:
-        try:
-            await self.client.nodes.request("PATCH", self.path, params, by_program=True)
-        except Conflict as rejection:
-            if rejection.error_type != "confirmation-required":
-                raise
-            remedy = f"Declare the stored values, or confirm the loss with `{set_command(self.name, params)}`"
-            raise Conflict(rejection.status, rejection.problem | {"remedy": remedy}) from None
 
     async def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
         """Send a message, and return its id once a majority of the replicas has it on disk.

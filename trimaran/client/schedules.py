@@ -5,6 +5,7 @@ from typing import Any, Literal, Self, Unpack
 from urllib.parse import quote
 
 from trimaran.client.base_client import BaseClient
+from trimaran.client.declarations import declare_sender
 from trimaran.client.errors import NotFound
 from trimaran.client.options import Duration, Options, milliseconds
 from trimaran.client.queues import AsyncQueue
@@ -39,7 +40,8 @@ class AsyncSchedule:
     async def create[T](self, to: AsyncQueue[T] | AsyncTopic[T], body: T, **options: Unpack[ScheduleOptions]) -> Self:
         """Create or replace the schedule: `create(emails, "daily digest", cron="0 9 * * *")`.
 
-        A paused schedule stays paused, unless the deletion of its queue or topic has paused it.
+        A paused schedule stays paused, unless the deletion of its queue or topic has paused it. If the cluster refuses
+        to replace a schedule that has the same destination, the stored one stays, and a warning is logged once.
 
         Args:
             to: The queue or topic to send to.
@@ -59,7 +61,7 @@ class AsyncSchedule:
         with suppress(NotFound):  # A node of the last release would end the pause.
             if (stored := await self.info())["paused"] and not stored.get("destination_deleted"):
                 params["paused"] = True
-        await self._client.nodes.request("PUT", self._path, params, by_program=True)
+        await declare_sender(self._client.nodes, f"schedule {self.name}", self._path, params)
         return self
 
     async def info(self) -> dict[str, Any]:

@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 from trimaran.client.base_client import BaseClient
 from trimaran.client.codec import BodyCodec
+from trimaran.client.declarations import declare_sender
 from trimaran.client.options import (
     Options,
 )
@@ -50,6 +51,8 @@ class AsyncTopic[T](Portable):
     ) -> None:
         """Subscribe a queue to the messages that match a routing-key pattern and a filter.
 
+        If the cluster refuses to replace a subscription of this queue, the stored one stays, and a warning is logged.
+
         Args:
             queue: The queue that receives the messages.
             name: The subscription's name, by default the queue's. A subscription with the same name is replaced.
@@ -79,7 +82,7 @@ class AsyncTopic[T](Portable):
         made[subscription] = deepcopy(params)  # before the request, so that a concurrent call finds it
         path = f"{self.path}/subscriptions/{quote(subscription, safe='')}"
         try:
-            await self.client.nodes.request("PUT", path, params, by_program=True)
+            await declare_sender(self.client.nodes, f"subscription {subscription} of {self.name}", path, params)
         except BaseException:
             if before is None:
                 made.pop(subscription, None)

@@ -20,6 +20,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from trimaran.client.declarations import declare_queue
 from trimaran.client.errors import APIError, Conflict, NotFound, Unavailable
 from trimaran.client.nodes import Nodes
 from trimaran.outbox.database import DatabaseError
@@ -208,8 +209,7 @@ class Sender:
             by_queue = _read_settings(settings) if self._has_workflows else {self._name: msgspec.Raw(settings)}
             for name, each in by_queue.items():
                 with suppress(Conflict):
-                    path = f"/v1/queues/{quote(name, safe='')}"
-                    await self._nodes.request("PUT", path, each, only_new=True, by_program=True)
+                    await declare_queue(self._nodes, name, {}, initial=each)
             await self._post(rows, key)
         self._confirmed_key = key
 

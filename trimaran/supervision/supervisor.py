@@ -93,6 +93,7 @@ class Supervisor:
         self._stopping = asyncio.Event()
         self._source_changed = asyncio.Event()
         self._has_been_ready = False
+        self._logged: set[str] = set()
         self._was_interrupted = False
         self._error: Exception | None = None
         self._heard_s = time.monotonic()
@@ -155,7 +156,8 @@ class Supervisor:
         hook_failures = 0
         while not self._stopping.is_set():
             source_changed = self._source_changed
-            process = _Process(Child(worker_process.main, self._options, journal, self._turn, is_temporary), journal)
+            child = Child(worker_process.main, self._options, journal, self._turn, is_temporary, self._logged)
+            process = _Process(child, journal)
             process.is_leaving = is_temporary
             self._processes.add(process)
             code = await self._follow(process)
@@ -213,7 +215,8 @@ class Supervisor:
                         previous, self._client = self._client, AsyncClient(**connection)
                         if previous is not None:
                             await previous.close()
-                case ("ready", leases_s):
+                case ("ready", leases_s, logged):
+                    self._logged |= logged
                     self._leases_s |= leases_s
                     process.is_ready = True
                     self._has_been_ready = True

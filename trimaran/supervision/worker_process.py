@@ -3,7 +3,8 @@
 The worker process sends these events to the supervisor process:
 
 - `("loaded", connection)` after importing the application. `connection` holds the arguments for creating a client.
-- `("ready", leases_s)` when the worker starts to fetch messages. `leases_s` has the lease of each of its queues.
+- `("ready", leases_s, logged)` when the worker starts to fetch messages. `leases_s` has the lease of each queue.
+  `logged` has its warnings about declarations, which later worker processes do not repeat.
 - `("heartbeat", running, stats)` several times a second.
 - `("keys", keys)` when the worker's temporary keys have changed. The supervisor passes the keys on to the worker
   processes that it starts later.
@@ -31,6 +32,7 @@ import msgspec
 
 from trimaran.client.base_queue import LEASE_S
 from trimaran.client.client import AsyncClient
+from trimaran.client.declarations import LOGGED
 from trimaran.client.errors import APIError, RetryLater, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.transport import program_keys
@@ -214,7 +216,7 @@ class SupervisedWorker(Worker):
         client.leases.is_shared = True
         await asyncio.gather(*(self._adopt(client, entry) for entry in self._inherited.entries()))
         self._send_keys()
-        self._parent.send("ready", self._leases_s)
+        self._parent.send("ready", self._leases_s, set(LOGGED))
         if self._is_temporary:
             self._stop.set()
         else:
@@ -291,8 +293,11 @@ def _name_of(message: AsyncMessage[str]) -> str:
         return ""
 
 
-def main(parent: Parent, options: WorkerOptions, journal: Journal, turn: Turn, is_temporary: bool) -> None:
+def main(
+    parent: Parent, options: WorkerOptions, journal: Journal, turn: Turn, is_temporary: bool, logged: set[str]
+) -> None:
     """Run a worker process."""
+    LOGGED.update(logged)
     logs.install_default_handler()
     try:
         app = find_app(options.target)

@@ -125,8 +125,6 @@ class App(Portable):
         return reduce_app(self)
 
     def _use(self, client: Client, adopted: Blueprint | None) -> None:
-        self.logged_warnings: set[str] = set()
-        """Internal: the warnings about queues and schedules that were already logged, so that none is repeated."""
         self.client = client
         self._adopted = adopted
         self._clients: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[AsyncClient, AsyncGenerator[None]]]

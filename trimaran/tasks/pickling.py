@@ -23,7 +23,7 @@ _SCRIPT = ("__main__", "__mp_main__")
 """A child process runs only a part of the script, so it may lack what the script has defined."""
 _NOT_SENT = frozenset(
     {
-        *("urls", "key", "_ca", "client", "_clients", "_adopted", "logged_warnings", "outbox"),
+        *("urls", "key", "_ca", "client", "_clients", "_adopted", "outbox"),
         *("tasks", "schedules", "attempt_limits", "_definitions", "_module", "_identity", "_original"),
     }
 )

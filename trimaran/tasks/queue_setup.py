@@ -1,18 +1,16 @@
 """Creates an application's queues, and gives them the settings that the application declares.
 
-In production, the application's access key is often not allowed to create or change queues. If a queue's stored
-settings then differ from the declared settings, the worker refuses to start. If the difference cannot affect a job, it
-logs one warning instead. Both include the command that applies the declared settings.
+`trimaran.client.declarations` decides what happens if the cluster refuses that.
 """
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Protocol
 
 from trimaran.client.client import AsyncClient
-from trimaran.client.declarations import create_command, differences, set_command
-from trimaran.client.errors import AccessDenied, APIError, Conflict, Full, NotFound
+from trimaran.client.declarations import change_queue, create_command, declare_queue, keep_stored, warn_once
+from trimaran.client.errors import AccessDenied, APIError, NotFound
 from trimaran.client.options import Settings, encode_settings
 from trimaran.client.queues import AsyncQueue
 from trimaran.tasks.retries import DEFAULT_ATTEMPTS, DEFAULT_ATTEMPTS_TAG, AttemptLimits, allow_attempts
@@ -27,20 +25,7 @@ DEFAULT_LEASE_WARNING_S = 15 * 60
 """The cluster reports a task as hung once it has run for this long, unless its queue sets another `lease_warning`."""
 LEASE_WARNING_MARGIN_S = 60
 """A worker sets a queue's `lease_warning` to the longest timeout among the queue's tasks, plus this margin."""
-MAY_DIFFER = frozenset(
-    {"tags", "lease_warning_ms", "loss_warning", "age_warning_ms", "count_only_ready", "lease_ms", "wait_ms", "paused"}
-)
-"""The declared settings without which a worker can run. None of them changes what becomes of a job."""
 log = logging.getLogger("trimaran")
-
-
-class DeclarationNotApplied(AccessDenied):
-    """A queue or a schedule differs from the application's declaration, and the access key may not change it."""
-
-    @classmethod
-    def after(cls, denied: APIError, detail: str, remedy: str) -> DeclarationNotApplied:
-        """Return the error for a change that the cluster has denied."""
-        return cls(denied.status, denied.problem | {"detail": detail, "remedy": remedy})
 
 
 class Application(Protocol):
@@ -50,7 +35,6 @@ class Application(Protocol):
     queues: dict[str, Settings]
     tasks: dict[str, Task[Any, Any, Any]]
     attempt_limits: dict[str, AttemptLimits]
-    logged_warnings: set[str]
 
     async def create_queue(self, queue: AsyncQueue[Any]) -> None:
         """Create or update a queue. `App` implements this with `set_up_queue`. A subclass of `App` may override it."""
@@ -158,114 +142,46 @@ async def set_up_queue(app: Application, queue: AsyncQueue[Any]) -> None:
         # The setup makes several requests, and the queue may have been deleted between two of them. Try once more.
         await _set_up_task_queue(app, queue)
     if target := app.queues.get(queue.name, {}).get("dead_letter_queue"):
-        await _set_up_dead_letter_queue(app, AsyncQueue(queue.client, target, str))
+        try:
+            await _declare(app, AsyncQueue(queue.client, target, str))
+        except APIError as refusal:  # No message is lost: dead letters stay in their queue until they can be moved.
+            warn_once(queue.client.nodes, f"cannot set up the dead-letter queue {target}: {refusal}")
 
 
 async def _set_up_task_queue(app: Application, queue: AsyncQueue[Any]) -> None:
     await _declare(app, queue)
     if (lease_warning_s := lease_warning_needed_s(app, queue.name)) is not None:
-        await _set_lease_warning(app, queue, lease_warning_s)
+        await _set_lease_warning(queue, lease_warning_s)
     declared = declared_settings(app, queue.name)
     app.attempt_limits[queue.name] = await allow_attempts(queue, attempts_needed(app, queue.name), declared)
 
 
-async def _set_up_dead_letter_queue(app: Application, queue: AsyncQueue[Any]) -> None:
-    """Create or update a dead-letter queue.
-
-    If the cluster refuses the request, a warning is logged and the application continues. No message is lost, because
-    dead letters stay in their original queue for as long as the dead-letter queue is missing.
-    """
-    try:
-        await _declare(app, queue)
-    except APIError as refusal:
-        if isinstance(refusal, DeclarationNotApplied) or refusal.error_type == "confirmation-required":
-            raise
-        warn_once(app, f"cannot set up the dead-letter queue {queue.name}: {refusal}")
-
-
 async def _declare(app: Application, queue: AsyncQueue[Any]) -> None:
-    """Create a queue, or apply the declared settings to the existing queue.
-
-    The cluster may refuse, because the access key lacks the right or because the cluster is full. An error is then
-    raised if the queue does not exist, or if the key may not apply a setting that affects jobs.
-    """
-    declared = declared_settings(app, queue.name)
+    """Create a queue, or apply the declared settings to it. The error for a missing queue has the remedy."""
+    declared = encode_settings(declared_settings(app, queue.name))
+    if "tags" in declared:  # Writing them replaces all tags, including the one that a worker has stored.
+        with suppress(NotFound):
+            if attempts := (await queue.info())["settings"]["tags"].get(DEFAULT_ATTEMPTS_TAG):
+                declared["tags"] = {DEFAULT_ATTEMPTS_TAG: attempts} | declared["tags"]
+    initial = encode_settings(DEFAULT_QUEUE_SETTINGS) | declared
     try:
-        await _create_or_update(queue, declared)
-    except (AccessDenied, Full) as refusal:
-        # `Full` must not stop a worker from starting, because workers free space by consuming messages.
-        stored = await _stored_settings(app, queue, refusal)
-        missing = differences(stored, encode_settings(declared))
-        if isinstance(refusal, AccessDenied) and (needed := missing.keys() - MAY_DIFFER):
-            detail = f"queue {queue.name} differs from App(queues=) in {', '.join(sorted(needed))}"
-            remedy = f"Declare the stored values, or run `{set_command(queue.name, missing)}`"
-            raise DeclarationNotApplied.after(refusal, detail, remedy) from None
-        if missing:
-            cause = "this access key may not change them" if isinstance(refusal, AccessDenied) else refusal.title
-            warn_once(
-                app,
-                f"queue {queue.name} keeps its stored settings, which differ from App(queues=): {cause}. "
-                f"To apply the declared ones, run: {set_command(queue.name, missing)}",
-            )
+        await declare_queue(queue.client.nodes, queue.name, declared, initial=initial)
+    except AccessDenied:
+        try:
+            await queue.info()
+        except NotFound as missing:
+            command = create_command(queue.name, final_settings(app, queue.name))
+            remedy = f"This access key may not create it. Run `{command}`, or apply the output of `trimaran needs`"
+            raise NotFound(missing.status, missing.problem | {"detail": queue.name, "remedy": remedy}) from None
+        raise
 
 
-async def _create_or_update(queue: AsyncQueue[Any], declared: Settings) -> None:
-    settings = encode_settings({**DEFAULT_QUEUE_SETTINGS, **declared})
-    try:
-        await queue.client.nodes.request("PUT", queue.path, settings, only_new=True, by_program=True)
-    except Conflict as refusal:
-        if refusal.error_type != "queue-exists":
-            raise
-        if declared:
-            await queue.create(**await _with_attempts_tag(queue, declared))
-
-
-async def _with_attempts_tag(queue: AsyncQueue[Any], declared: Settings) -> Settings:
-    """Return the declared settings. If they include `tags`, add the queue's existing `DEFAULT_ATTEMPTS_TAG` to them.
-
-    Writing the `tags` setting replaces all tags of the queue. Without this addition, the write would delete the
-    `DEFAULT_ATTEMPTS_TAG` that a worker has stored.
-    """
-    if "tags" not in declared:
-        return declared
-    stored = (await queue.info())["settings"].get("tags", {})
-    kept = {name: text for name, text in stored.items() if name == DEFAULT_ATTEMPTS_TAG}
-    return {**declared, "tags": kept | declared["tags"]}
-
-
-async def _stored_settings(app: Application, queue: AsyncQueue[Any], refusal: APIError) -> Mapping[str, Any]:
-    """Return the stored settings of a queue that the cluster has refused to create or update.
-
-    If the queue does not exist, raise an error that explains why the queue could not be created.
-    """
-    try:
-        stored: dict[str, Any] = (await queue.info())["settings"]
-    except NotFound as missing:
-        if isinstance(refusal, Full):
-            raise refusal from None
-        command = create_command(queue.name, final_settings(app, queue.name))
-        remedy = f"This access key may not create it. Run `{command}`, or apply the output of `trimaran needs`"
-        raise NotFound(missing.status, missing.problem | {"detail": queue.name, "remedy": remedy}) from None
-    return stored
-
-
-async def _set_lease_warning(app: Application, queue: AsyncQueue[Any], lease_warning_s: float) -> None:
-    """Set a queue's `lease_warning`, unless the queue already has its own value.
-
-    A warning is logged if the queue is left with a value that is shorter than the timeout of one of its tasks.
-    """
-    stored_ms = (await queue.info())["settings"].get("lease_warning_ms", 0)  # 0 stands for the cluster's default.
-    if stored_ms == 0:
-        with suppress(APIError):  # The access key may not allow the change.
-            await queue.create(lease_warning=lease_warning_s)
-            return
-    if stored_ms < 1000 * (lease_warning_s - LEASE_WARNING_MARGIN_S):
-        command = set_command(queue.name, encode_settings({"lease_warning": round(lease_warning_s)}))
-        warn_once(app, f"long tasks may be reported as hung before their timeout. To prevent that, run: {command}")
-
-
-def warn_once(app: Application, text: str) -> None:
-    """Log a warning, unless the application has already logged it."""
-    if text not in app.logged_warnings:
-        app.logged_warnings.add(text)
-        log.warning("%s", text)
+async def _set_lease_warning(queue: AsyncQueue[Any], lease_warning_s: float) -> None:
+    """Set a queue's `lease_warning`, unless the queue already has its own value."""
+    stored = (await queue.info())["settings"]
+    needed = encode_settings({"lease_warning": lease_warning_s})
+    if not stored["lease_warning_ms"]:  # 0 stands for the cluster's default.
+        await change_queue(queue.client.nodes, queue.name, needed)
+    elif stored["lease_warning_ms"] < 1000 * (lease_warning_s - LEASE_WARNING_MARGIN_S):
+        cause = "Long tasks may be reported as hung before their timeout"
+        keep_stored(queue.client.nodes, queue.name, stored, needed, cause)

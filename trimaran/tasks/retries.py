@@ -15,8 +15,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from trimaran.client.base_queue import BaseQueue
-from trimaran.client.declarations import set_command
-from trimaran.client.errors import AccessDenied, Conflict, DeadLetter
+from trimaran.client.declarations import change_queue
+from trimaran.client.errors import DeadLetter
 from trimaran.client.options import Duration, milliseconds
 
 ATTEMPTS_MAX = 1000
@@ -148,22 +148,15 @@ async def read_limits(queue: BaseQueue[Any], given: Mapping[str, Any]) -> Attemp
 
 
 async def allow_attempts(queue: BaseQueue[Any], attempts: int, given: Mapping[str, Any]) -> AttemptLimits:
-    """Raise the queue's `attempts_max` to `attempts` if it is lower, and return the queue's limits."""
+    """Raise the queue's `attempts_max` to `attempts` if it is lower and may be changed. Returns the queue's limits."""
     while True:
         settings = await _settings(queue)
         limits = AttemptLimits.for_worker(settings, given)
         if not (change := limits.change_to_allow(attempts, settings)):
             return limits
-        request = change | {"instead_of": {"attempts_max": limits.highest, "tags": settings.get("tags", {})}}
-        try:
-            await queue.client.nodes.request("PATCH", queue.path, request, by_program=True)
-        except Conflict as rejection:
-            if rejection.error_type != "settings-changed":
-                raise
-        except AccessDenied as denied:
-            detail = f"a task has attempts={attempts}, but queue {queue.name} has attempts_max={limits.highest}"
-            remedy = f"This access key may not change the queue. Run `{set_command(queue.name, change)}`"
-            raise AccessDenied(denied.status, denied.problem | {"detail": detail, "remedy": remedy}) from None
+        instead_of = {"attempts_max": limits.highest, "tags": settings.get("tags", {})}
+        if await change_queue(queue.client.nodes, queue.name, change, instead_of=instead_of):
+            return await read_limits(queue, given)
 
 
 async def _settings(queue: BaseQueue[Any]) -> dict[str, Any]:

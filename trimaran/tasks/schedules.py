@@ -6,7 +6,6 @@ application, has just added. For the same reason, it leaves the jobs of a schedu
 
 import logging
 import re
-import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,11 +17,11 @@ from urllib.parse import quote
 import msgspec
 
 from trimaran.client.base_client import BaseClient
-from trimaran.client.declarations import differences
-from trimaran.client.errors import AccessDenied, Full, NotFound
+from trimaran.client.declarations import declare_sender, differences, is_mistake, warn_once
+from trimaran.client.errors import AccessDenied, APIError, NotFound
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.queues import AsyncQueue
-from trimaran.tasks.queue_setup import Application, DeclarationNotApplied, warn_once
+from trimaran.tasks.queue_setup import Application
 from trimaran.tasks.signature import CallBody, read_body
 from trimaran.tasks.task import Task
 from trimaran.tasks.unique import GROUP_BYTES_MAX, shorten
@@ -56,29 +55,19 @@ class Periodic(Application, Protocol):
     schedules: list[TaskSchedule]
 
 
-async def sync_schedules(app: Periodic, client: BaseClient, chosen: Sequence[str] = ()) -> None:
+async def sync_schedules(app: Periodic, client: BaseClient) -> None:
     """Create or update the schedules of periodic tasks.
 
-    Raises `DeclarationNotApplied` if the access key may not read a schedule, or may not store a missing or outdated
-    one. For a worker that serves only the `chosen` queues, the schedules of other queues cause a warning instead.
+    A worker runs even without a schedule, because stopping would only keep the other jobs from running too.
     """
     for name, schedule in named_schedules(app).items():
-        request = await _request(client, schedule)
-        stored = None
         try:
-            stored = await _read(client, name)
-            await _store(client, name, request, stored)
-        except (AccessDenied, Full) as refusal:
-            remedy = f"To store it, {_remedy(name, request)}"
-            if stored is None:
-                detail = f"schedule {name} may be missing or outdated, and this access key cannot read it"
-                remedy = f"{refusal.remedy}. {remedy}"
-            else:
-                detail = f"schedule {name} is {'outdated' if stored else 'missing'}"
-            # `Full` must not stop a worker from starting, because workers free space by consuming messages.
-            if isinstance(refusal, AccessDenied) and (not chosen or schedule.task.queue in chosen):
-                raise DeclarationNotApplied.after(refusal, detail, remedy) from None
-            warn_once(app, f"{detail}: {refusal.title}. {remedy}")
+            await _store(client, name, await _request(client, schedule), await _read(client, name))
+        except APIError as refusal:
+            if is_mistake(refusal):
+                raise
+            remedy = "If it is missing, apply the output of `trimaran needs`"
+            warn_once(client.nodes, f"schedule {name} is missing or unreadable. {remedy}. {refusal}")
 
 
 async def is_obsolete(app: Periodic, message: AsyncMessage[str], body: CallBody) -> bool:
@@ -111,17 +100,6 @@ async def _request(client: BaseClient, schedule: TaskSchedule) -> dict[str, Any]
         queue = await client.nodes.request("GET", f"/v1/queues/{quote(schedule.task.queue, safe='')}")
         return schedule.request(is_fifo=queue.document["settings"]["fifo"])
     return schedule.request()
-
-
-def _remedy(name: str, request: dict[str, Any]) -> str:
-    if request["message"].keys() != {"body"}:  # The command `trimaran schedules set` has no flag for message options.
-        return "run `trimaran needs MODULE:APP | trimaran apply -`"
-    words = ["trimaran", "schedules", "set", name, request["queue"], request["message"]["body"], "--overlap", "skip"]
-    if "cron" in request:
-        words += ["--cron", request["cron"], "--time-zone", request.get("time_zone", "UTC")]
-    else:
-        words += ["--every", f"{request['every_ms']}ms"]
-    return f"run `{shlex.join(words)}`"
 
 
 async def restore_schedules(app: Periodic, client: BaseClient, queues: Sequence[str]) -> None:
@@ -175,7 +153,7 @@ async def _store(client: BaseClient, name: str, request: dict[str, Any], stored:
     """
     if differences(stored, request):
         kept = {field: stored[field] for field in ("paused", "catch_up") if field in stored}
-        await client.nodes.request("PUT", f"/v1/schedules/{name}", request | kept, by_program=True)
+        await declare_sender(client.nodes, f"schedule {name}", f"/v1/schedules/{name}", request | kept)
     else:
         # The key may lack the right to send, and a node of the last release lacks the route.
         with suppress(AccessDenied, NotFound):
