@@ -32,8 +32,7 @@ from trimaran.adapters.versions import warn_if_too_old
 from trimaran.client.background import LOOP, in_background
 from trimaran.client.blocking import Client, Queue
 from trimaran.client.credentials import TemporaryKey
-from trimaran.client.declarations import set_command
-from trimaran.client.errors import AccessDenied, APIError, DeadLetter, NotFound, Unavailable
+from trimaran.client.errors import APIError, DeadLetter, NotFound, Unavailable
 from trimaran.client.messages import AsyncMessage, describe_error
 from trimaran.client.names import sanitize_name
 from trimaran.client.tracebacks import format_traceback
@@ -350,12 +349,7 @@ class TrimaranResults(ResultBackend):
             return
         queue = self._broker._declared(queue_name)
         if (queue.info()["settings"]["history_ms"] or 1000 * HISTORY_S) < ttl:
-            try:
-                queue.create(history=ttl / 1000)
-            except AccessDenied as denied:
-                detail = f"the results of {queue.name} would expire before their result_ttl"
-                remedy = f"Lower the result_ttl, or run `{set_command(queue.name, {'history_ms': ttl})}`"
-                raise AccessDenied(denied.status, denied.problem | {"detail": detail, "remedy": remedy}) from None
+            queue.create(history=ttl / 1000)
         self._checked_ttls.add((queue_name, ttl))
 
     def _has_expired(self, message: Message[Any], acked: str) -> bool:

@@ -16,7 +16,7 @@ from dramatiq.results import ResultFailure, ResultMissing, Results, ResultTimeou
 from tests.client.framework_pages import open_shop
 from tests.client.odd_values import NOT_FINITE, PLAIN, has_only, values
 from tests.waiting import eventually_blocking
-from trimaran import AccessDenied, Full, Queue, Unavailable
+from trimaran import Full, Queue, Unavailable
 from trimaran.adapters.payloads import from_body, from_note, to_body, to_note
 from trimaran.dramatiq import TrimaranBroker, TrimaranResults
 from trimaran.testing import InMemoryCluster, TestClient
@@ -305,7 +305,7 @@ def test_dramatiq_message_whose_callback_cannot_be_sent_is_a_dead_letter(broker)
 
 
 @pytest.mark.parametrize("place", ["actor", "middleware"])
-def test_dramatiq_worker_does_not_start_if_its_key_cannot_apply_a_result_ttl(place, tmp_path):
+def test_dramatiq_worker_starts_if_its_key_cannot_apply_a_result_ttl(place, tmp_path, caplog):
     week = {"result_ttl": 7 * DAY_S * 1000}
     (tmp_path / "queues.toml").write_text("[queues.default]")
     with InMemoryCluster(grants=["consumer:default"], definitions=tmp_path / "queues.toml") as client:
@@ -314,11 +314,8 @@ def test_dramatiq_worker_does_not_start_if_its_key_cannot_apply_a_result_ttl(pla
         broker.add_middleware(results)
         dramatiq.actor(print, broker=broker, **(week if place == "actor" else {}))
         dramatiq.actor(len, broker=broker, queue_name="unserved", **week)
-        with pytest.raises(AccessDenied, match="queues set default history="), worker(broker, queues={"default"}):
-            pass
-        client.queue("default").create(history=7 * DAY_S)
         with worker(broker, queues={"default"}):
-            pass
+            assert caplog.text.count("queues set default history=") == 1
         broker.close()
 
 

@@ -262,9 +262,9 @@ async def test_consumers_start_while_the_disks_are_full(app, monkeypatch, caplog
         orders = await client.queue("orders").create(lease=60, backoff=backoff)
         monkeypatch.setattr("trimaran.cluster.leader.disk_space.ClusterDiskSpace.may_accept_data", lambda *_: False)
         assert await orders.create() is await orders.create(lease=60, backoff=backoff)
-        for change in (orders.create(lease=61), client.queue("missing").create()):
-            with pytest.raises(Full):
-                await change
+        assert (await (await orders.create(lease=61)).info())["settings"]["lease_ms"] == 60_000
+        with pytest.raises(Full):
+            await client.queue("missing").create()
         app.task(every=60, name="new")(lambda: None)
         await client.run_until_idle()
     assert (runs, "schedule tasks-new is missing" in caplog.text) == ([1], True)

@@ -163,7 +163,7 @@ class Worker(ProcessBound):
         while True:
             try:
                 self._queues = await set_up_worker_queues(self.app, client, self._chosen_queues)
-                await sync_schedules(self.app, client, self._chosen_queues)
+                await sync_schedules(self.app, client)
                 with suppress(NotFound):  # a queue was deleted meanwhile, so create it again
                     self._leases_s = {name: await self._lease_s(client, name) for name in self._queues}
                     break
