@@ -213,7 +213,7 @@ async def test_setting_that_a_file_and_a_worker_both_give_belongs_to_the_file(op
 async def test_file_still_owns_an_attempts_max_that_a_worker_has_raised(operator):
     await operator.apply(text := "\n[queues.a]\nattempts_max = 3\n")
     async with AsyncClient(f"http://127.0.0.1:{operator.node.port}") as client:
-        await allow_attempts(client.queue("a"), 10, {})
+        await allow_attempts(client.queue("a"), 10)
     assert await operator.export() == text
     assert "- attempts_max = 3" in await operator.apply("[queues.a]")
 

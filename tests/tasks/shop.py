@@ -10,7 +10,7 @@ from trimaran.tasks import App, current_task
 ATTEMPTS_MAX = int(os.environ.get("SHOP_ATTEMPTS_MAX", "3"))
 """Every process that imports this module applies it to the queue, so a test must change it in its workers too."""
 
-app = App(queues={"shop": {"attempts_max": ATTEMPTS_MAX, "backoff": None}}, queue="shop")
+app = App(queues={"shop": {"attempts_max": ATTEMPTS_MAX, "backoff": {"base_ms": 0}}}, queue="shop")
 
 
 def write(line: str) -> None:

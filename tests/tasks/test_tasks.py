@@ -42,7 +42,7 @@ class Mail(pydantic.BaseModel):
 
 def app_with_one_retry() -> App:
     """Return an application that retries a failed task once, without backoff."""
-    return App(queues={"tasks": {"attempts_max": 2, "backoff": None}})
+    return App(queues={"tasks": {"attempts_max": 2, "backoff": {"base_ms": 0}}})
 
 
 async def test_arguments_and_result_keep_their_types() -> None:

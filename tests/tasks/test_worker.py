@@ -22,7 +22,7 @@ TIMEOUT_S = 30
 
 @pytest.fixture
 def app():
-    return App(queues={"tasks": {"attempts_max": 2, "backoff": None}})
+    return App(queues={"tasks": {"attempts_max": 2, "backoff": {"base_ms": 0}}})
 
 
 class Abort(BaseException):

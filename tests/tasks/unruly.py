@@ -20,7 +20,7 @@ from trimaran.tasks import App, current_task
 
 POLL_S = 0.02
 ATTEMPTS = int(os.environ.get("WORK_ATTEMPTS", "1"))
-app = App(queues={name: {"attempts_max": ATTEMPTS, "backoff": None} for name in ("tasks", "steady")})
+app = App(queues={name: {"attempts_max": ATTEMPTS, "backoff": {"base_ms": 0}} for name in ("tasks", "steady")})
 leaked: list[bytes] = []
 setter: ContextVar[str] = ContextVar("setter")
 if os.environ.get("WORK_DECLARES_AGEING"):

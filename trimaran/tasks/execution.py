@@ -189,9 +189,7 @@ class Execution:
         known = self._app.attempt_limits
         if not isinstance(error, DeadLetter):
             with suppress(TrimaranError):
-                known[message.queue.name] = await read_limits(
-                    message.queue, self._app.queues.get(message.queue.name, {})
-                )
+                known[message.queue.name] = await read_limits(message.queue)
         limits = known.get(message.queue.name, AttemptLimits())
         if 0 < limits.highest <= message.attempt < (policy.attempts or 0):
             reason += f" (the queue's attempts_max={limits.highest} is below the task's attempts={policy.attempts})"
@@ -200,7 +198,7 @@ class Execution:
                 await message.dead_letter(reason)
                 self.outcome = "failed"
             else:
-                await message.nack(reason, delay=policy.delay_s(message.attempt, limits.backoff_s))
+                await message.nack(reason, delay=policy.delay_s(message.attempt))
                 self.outcome = "retry"
         except TrimaranError as failure:
             log.warning("could not settle %r from %s; it may be redelivered: %s", message, message.queue.name, failure)

@@ -152,8 +152,7 @@ async def _set_up_task_queue(app: Application, queue: AsyncQueue[Any]) -> None:
     await _declare(app, queue)
     if (lease_warning_s := lease_warning_needed_s(app, queue.name)) is not None:
         await _set_lease_warning(queue, lease_warning_s)
-    declared = declared_settings(app, queue.name)
-    app.attempt_limits[queue.name] = await allow_attempts(queue, attempts_needed(app, queue.name), declared)
+    app.attempt_limits[queue.name] = await allow_attempts(queue, attempts_needed(app, queue.name))
 
 
 async def _declare(app: Application, queue: AsyncQueue[Any]) -> None:

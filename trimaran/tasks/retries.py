@@ -3,9 +3,6 @@
 The cluster dead-letters a message after `attempts_max` attempts. If a task's `attempts` option is lower, the worker
 enforces the lower limit. If the option is higher, the worker raises the queue's `attempts_max`. The worker saves the
 former value in a tag on the queue, and keeps applying that value to the tasks that have no `attempts` option.
-
-A queue without `backoff` would use up a job's attempts in an instant, or retry it forever without a pause. On such a
-queue, the worker itself delays each retry, using the default backoff of task queues.
 """
 
 import inspect
@@ -22,7 +19,6 @@ from trimaran.client.options import Duration, milliseconds
 ATTEMPTS_MAX = 1000
 """The highest `attempts_max` of a queue."""
 DEFAULT_ATTEMPTS = 5
-DEFAULT_BACKOFF_S = 1.0
 BACKOFF_MAX_S = 600.0
 """A doubling backoff stops growing at this delay."""
 DELAY_MAX_S = 366 * 24 * 3600.0
@@ -42,30 +38,12 @@ class AttemptLimits(NamedTuple):
     highest: int = 0
     default: int = 0
 
-    @property
-    def backoff_s(self) -> float | None:
-        """The delay before the first retry, for a task that has no `backoff` option.
-
-        None means that the worker chooses no delay, so the queue's `backoff` setting applies.
-        """
-        return None
-
     @classmethod
     def of(cls, settings: Mapping[str, Any]) -> AttemptLimits:
         """Read the limits from a queue's settings. The tag is obsolete if `attempts_max` was changed after it."""
         highest = settings["attempts_max"]
         former, _, raised = settings.get("tags", {}).get(DEFAULT_ATTEMPTS_TAG, "").partition(" of ")
         return cls(highest, int(former) if former.isdecimal() and raised == str(highest) else highest)
-
-    @classmethod
-    def for_worker(cls, settings: Mapping[str, Any], given: Mapping[str, Any]) -> AttemptLimits:
-        """Read the limits from a queue's stored `settings`, for use by a worker.
-
-        `given` holds the settings that the application declares for the queue. If neither `settings` nor `given` sets
-        `backoff`, the result makes the worker delay retries with the default backoff.
-        """
-        limits = cls.of(settings)
-        return limits if settings.get("backoff") is not None or "backoff" in given else _WithoutBackoff(*limits)
 
     def change_to_allow(self, attempts: int, settings: Mapping[str, Any]) -> dict[str, Any]:
         """Return the settings to write so that the queue allows `attempts` attempts, or {} if it already allows them.
@@ -77,12 +55,6 @@ class AttemptLimits(NamedTuple):
             return {}
         tags = {**settings.get("tags", {}), DEFAULT_ATTEMPTS_TAG: f"{self.default} of {attempts}"}
         return {"attempts_max": attempts, "tags": tags}
-
-
-class _WithoutBackoff(AttemptLimits):
-    """The limits of a queue that has no `backoff`. The worker supplies the backoff."""
-
-    backoff_s = DEFAULT_BACKOFF_S
 
 
 class RetryPolicy:
@@ -119,21 +91,17 @@ class RetryPolicy:
             log.exception("the retry_on function failed, so the task is retried")
             return False
 
-    def delay_s(self, attempt: int, default_s: float | None = None) -> float | None:
-        """Return the delay after attempt number `attempt` has failed, or None to use the queue's backoff.
-
-        `default_s` is the first delay if the policy has no backoff.
-        """
-        first_s = default_s
+    def delay_s(self, attempt: int) -> float | None:
+        """Return the delay after attempt number `attempt` has failed, or None to use the queue's backoff."""
+        if self.backoff is None:
+            return None
         if callable(self.backoff):
             try:
                 return _delay_s(self.backoff(attempt))
             except Exception:
                 log.exception("the backoff function failed, so the queue's backoff applies")
-        elif self.backoff is not None:
-            first_s = _delay_s(self.backoff)
-        if first_s is None:
-            return None
+                return None
+        first_s = _delay_s(self.backoff)
         return min(first_s * 2.0 ** min(attempt - 1, 40), max(first_s, BACKOFF_MAX_S)) * random.uniform(1 - JITTER, 1)
 
 
@@ -142,21 +110,21 @@ def has_attempts_tag(settings: Mapping[str, Any]) -> bool:
     return DEFAULT_ATTEMPTS_TAG in settings.get("tags", {})
 
 
-async def read_limits(queue: BaseQueue[Any], given: Mapping[str, Any]) -> AttemptLimits:
-    """Fetch a queue's attempt limits. `given` has the application's settings for it."""
-    return AttemptLimits.for_worker(await _settings(queue), given)
+async def read_limits(queue: BaseQueue[Any]) -> AttemptLimits:
+    """Fetch a queue's attempt limits."""
+    return AttemptLimits.of(await _settings(queue))
 
 
-async def allow_attempts(queue: BaseQueue[Any], attempts: int, given: Mapping[str, Any]) -> AttemptLimits:
+async def allow_attempts(queue: BaseQueue[Any], attempts: int) -> AttemptLimits:
     """Raise the queue's `attempts_max` to `attempts` if it is lower and may be changed. Returns the queue's limits."""
     while True:
         settings = await _settings(queue)
-        limits = AttemptLimits.for_worker(settings, given)
+        limits = AttemptLimits.of(settings)
         if not (change := limits.change_to_allow(attempts, settings)):
             return limits
         instead_of = {"attempts_max": limits.highest, "tags": settings.get("tags", {})}
         if await change_queue(queue.client.nodes, queue.name, change, instead_of=instead_of):
-            return await read_limits(queue, given)
+            return await read_limits(queue)
 
 
 async def _settings(queue: BaseQueue[Any]) -> dict[str, Any]:
