@@ -32,7 +32,7 @@ class Scene:
         self._running, self._lock = set(), threading.Lock()
 
     def fill(self, options=lambda number: {}, **settings):
-        self.queue.create(backoff=None, **settings)
+        self.queue.create(backoff={"base_ms": 0}, **settings)
         for number in NUMBERS:
             self.queue.send(self.consumer.body(number), **options(number))
 

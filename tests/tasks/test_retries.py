@@ -45,7 +45,7 @@ async def test_attempts_of_each_task_are_honoured_on_a_shared_queue():
         ({"backoff": {"base_ms": 1000}}, {}, {}, 7),
         ({"attempts_max": 5}, {}, {}, 5),
         ({}, {"attempts_max": 0}, {}, 7),
-        ({}, {"backoff": None}, {}, None),
+        ({}, {"backoff": {"base_ms": 0}}, {}, None),
     ],
 )
 async def test_queue_without_a_backoff_gets_one_but_no_limit(stored, given, options, runs):
