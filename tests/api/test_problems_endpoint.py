@@ -68,7 +68,7 @@ def queue(name: str, settings: QueueSettings | None = None, **counts: int) -> Qu
     ],
 )
 async def test_queue_problems_are_found(queues: list[QueueInfo], value: list[tuple[str, str]]) -> None:
-    found, _ = await queue_problems(Queues(queues), NOW_MS)
+    found, _ = await queue_problems(Queues(queues), NOW_MS, StuckWork())
     assert [
         each for one in queues for each in problems.problems_of(Queues(queues), one.queue, NOW_MS, StuckWork())
     ] == found
@@ -253,7 +253,7 @@ async def test_slow_queue_table_is_refreshed_in_the_background(node: Gateway, mo
 @pytest.mark.slow
 async def test_checking_many_queues_yields_to_the_event_loop() -> None:
     queues = [QueueInfo(f"q{number}", QueueSettings(), START_MS, 0, 0, 0, 0, dead=1) for number in range(10_000)]
-    looking, turns = asyncio.ensure_future(queue_problems(Queues(queues), NOW_MS)), 0
+    looking, turns = asyncio.ensure_future(queue_problems(Queues(queues), NOW_MS, StuckWork())), 0
     while not looking.done():
         turns += 1
         await asyncio.sleep(0)

@@ -15,9 +15,8 @@ import sys
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, chdir, closing
-from functools import partial
 from pathlib import Path
-from tempfile import TemporaryDirectory, gettempdir
+from tempfile import gettempdir
 from types import ModuleType
 from typing import Any
 from unittest.mock import patch
@@ -25,12 +24,7 @@ from unittest.mock import patch
 from tests import programs
 from tests.console import browser
 from tests.monitoring.incidents import Stage, staging
-from trimaran.api.gateway.context import CLIENT
-from trimaran.api.http.settings import HttpSettings
-from trimaran.api.native.overview.flow import HISTORY
 from trimaran.api.native.overview.flow_history import STEP_S
-from trimaran.api.native.overview.flow_recorder import FlowRecorder
-from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
 
 ROOT = Path(__file__).parents[2]
@@ -63,8 +57,6 @@ async def work(client: AsyncClient, name: str, sent: int, taken: int) -> None:
 
 async def simulate(stage: Stage, client: AsyncClient, shop: Any) -> None:
     """Order consumers slow down and catch up, thumbnail consumers stop, an export hangs, and other tasks fail."""
-    server = stage.client.node._server
-    recorder = FlowRecorder(server._runner.app[CLIENT], server._runner.app[HISTORY], server.tables)
     rng = random.Random(7)
     for name in ("payments-dead", "orders", "mails", "thumbnails"):
         await client.queue(name).create()
@@ -93,16 +85,15 @@ async def simulate(stage: Stage, client: AsyncClient, shop: Any) -> None:
             ):
                 sent = round(step_s * sent_per_s * rng.uniform(0.85, 1.15))
                 await work(client, name, sent, round(step_s * taken_per_s))
-            in_background(recorder.sample(int(time.time()), time.time()))
+            stage.sample()
     stage.held["orders"] = await client.queue("orders").receive_batch(max_messages=2)
     stage.step(2)
 
 
 @asynccontextmanager
-async def running_shop(directory: Path) -> AsyncIterator[Stage]:
+async def running_shop() -> AsyncIterator[Stage]:
     """Yield the shop at the end of the two hours."""
-    settings = partial(HttpSettings, flow_file=directory / "flow.db")
-    with chdir(Path(__file__).parent), patch.multiple("trimaran.testing.node", NAME="n1", HttpSettings=settings):
+    with chdir(Path(__file__).parent), patch("trimaran.testing.node.NAME", "n1"):
         shop = load_shop()
         with staging(shop.app) as stage, shop.ledger:
             async with AsyncClient(stage.client.url) as client:
@@ -132,8 +123,8 @@ async def main() -> int:
     if program is None:
         sys.stderr.write("pictures are taken with Chromium: run `make test-setup`\n")
         return 1
-    with closing(browser.Browser(program)) as opened, TemporaryDirectory(prefix="trimaran-") as directory:
-        async with running_shop(Path(directory)) as stage, opened.tab() as tab:
+    with closing(browser.Browser(program)) as opened:
+        async with running_shop() as stage, opened.tab() as tab:
             for name, (path, theme) in PICTURES.items():
                 await tab.go(f"{stage.client.url}/console{path}", theme=theme, width=WIDTH)
                 await save(tab, name)

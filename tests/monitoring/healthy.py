@@ -18,7 +18,7 @@ from kombu import Connection
 
 import trimaran.kombu  # noqa: F401
 from tests.manual.pages import ROOT, code_blocks
-from tests.monitoring.incidents import Stage, celery_retries
+from tests.monitoring.incidents import Stage, ack_some, celery_retries
 from tests.waiting import WAIT_TIMEOUT_S, eventually_blocking
 from trimaran.cli.main import run
 
@@ -58,7 +58,7 @@ def celery_with_unread_results(stage: Stage) -> str:
 
 
 def replies_for_a_client_that_left(stage: Stage) -> str:
-    queue = stage.client.queue("replies").create(delete_unused_after=600, retention=600, tags={"reply-queue": "true"})
+    queue = stage.client.queue("replies").create(delete_unused_after=600, retention=600)
     stage.every_step.append(lambda: queue.send("too late"))
     return queue.name
 
@@ -158,8 +158,65 @@ def reminders_for_later(stage: Stage) -> str:
 
 
 def samples_that_may_expire(stage: Stage) -> str:
-    queue = stage.client.queue("samples").create(retention=MINUTE_S, loss_warning=False)
-    stage.every_step.append(lambda: queue.send("sample"))
+    queue = stage.client.queue("samples").create()
+    stage.every_step.append(lambda: (queue.send_batch([1, 2, 3], ttl=MINUTE_S), ack_some(queue, 1)))
+    return queue.name
+
+
+def code_that_expires_unused(stage: Stage) -> str:
+    stage.client.queue("codes").create().send("4711", ttl=1)
+    return "codes"
+
+
+def burst_that_drops_the_oldest(stage: Stage) -> str:
+    queue = stage.client.queue("ticks").create(messages_max=2, overflow="drop_oldest")
+    for number in range(20):
+        queue.send(number)
+    stage.after_next_step(lambda: _ack_all(queue))
+    return queue.name
+
+
+def subscriber_that_has_gone(stage: Stage) -> str:
+    queue = stage.client.queue("watcher").create(delete_unused_after=HOUR_S)
+    topic = stage.client.topic("changes").create()
+    topic.subscribe(queue)
+    topic.publish("first")
+    stage.every(10 * MINUTE_S, lambda: topic.publish("later"))
+    return "watcher"
+
+
+def batch_in_progress(stage: Stage) -> str:
+    """Nothing is leased between two steps, except for the last message. One message fails once, late."""
+    queue = stage.client.queue("rows").create()
+    queue.send_batch(list(range(62)))
+
+    def work() -> None:
+        for message in stage.held.pop(queue.name, ()):
+            message.ack()
+        for message in queue.receive_batch(max_messages=5, wait=0):
+            if (message.body, message.attempt) == (61, 1):
+                message.nack("try again", delay=1)
+            elif message.body == 61:
+                stage.held[queue.name] = [message]
+            else:
+                message.ack()
+
+    stage.every_step.append(work)
+    return queue.name
+
+
+def long_backlog_at_its_rate(stage: Stage) -> str:
+    """It lasts more than a day."""
+    queue = stage.client.queue("calls").create(rate={"messages": 1, "per": "4m"})
+    queue.send_batch(list(range(500)))
+    stage.every_step.append(lambda: ack_some(queue, 1))
+    return queue.name
+
+
+def backlog_at_an_hourly_rate(stage: Stage) -> str:
+    queue = stage.client.queue("letters").create(rate={"messages": 3, "per": "1h"})
+    queue.send_batch(list(range(20)))
+    stage.every_step.append(lambda: ack_some(queue, 3))
     return queue.name
 
 

@@ -15,7 +15,9 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 from uuid import uuid4
 
@@ -24,6 +26,10 @@ from celery import Celery
 
 import trimaran.kombu  # noqa: F401
 from tests.waiting import eventually, eventually_blocking
+from trimaran.api.gateway.context import CLIENT
+from trimaran.api.http.settings import HttpSettings
+from trimaran.api.native.overview.flow import HISTORY
+from trimaran.api.native.overview.flow_recorder import FlowRecorder
 from trimaran.client.background import in_background
 from trimaran.tasks import App, RetryLater, current_task
 from trimaran.testing import InMemoryCluster, TestClient
@@ -35,6 +41,7 @@ class Stage:
     """An in-memory node with a task worker. `client.url` also serves the console."""
 
     client: TestClient
+    recorder: FlowRecorder
 
     def __init__(self, app: App | None = None) -> None:
         self.app = app or self._default_app()
@@ -108,6 +115,11 @@ class Stage:
                 self.wait_for("billing", backlog=0)
             for queue in {"bank", "crm", "shop"} & set(self.app.queue_names):
                 self.wait_for(queue, backlog=0)
+            self.sample()
+
+    def sample(self) -> None:
+        """Sample the queues, as a real node does every ten seconds."""
+        in_background(self.recorder.sample(int(time.time()), time.time()))
 
     def every(self, seconds: int, action: Callable[[], object]) -> None:
         """Run an action after the first step that ends a period of this length, and so on."""
@@ -146,7 +158,13 @@ def staging(app: App | None = None) -> Iterator[Stage]:
     """Run a stage. Its gateway caches nothing, because caches age in real time."""
     stage = Stage(app)
     real_ns = time.time_ns
-    with pytest.MonkeyPatch.context() as patch, InMemoryCluster(stage.app) as stage.client:
+    with ExitStack() as stack:
+        patch = stack.enter_context(pytest.MonkeyPatch.context())
+        flow_file = Path(stack.enter_context(TemporaryDirectory(prefix="trimaran-")), "flow.db")
+        patch.setattr("trimaran.testing.node.HttpSettings", partial(HttpSettings, flow_file=flow_file))
+        stage.client = stack.enter_context(InMemoryCluster(stage.app))
+        server = stage.client.node._server
+        stage.recorder = FlowRecorder(server._runner.app[CLIENT], server._runner.app[HISTORY], server.tables)
         patch.setattr(time, "time_ns", lambda: real_ns() + round(stage.elapsed_s * 10**9))
         patch.setattr(time, "time", lambda: real_ns() / 1e9 + stage.elapsed_s)
         patch.setattr("trimaran.api.console.messages.message.time", time.time)
@@ -154,6 +172,7 @@ def staging(app: App | None = None) -> Iterator[Stage]:
         patch.setattr("trimaran.api.native.overview.queue_table.REUSE_FACTOR", 0)
         patch.setattr("trimaran.api.native.overview.queue_table.SLOW_S", 60)
         patch.setattr("trimaran.api.native.problems.stuck.WAIT_S", 60)
+        stage.sample()
         try:
             with stage.exits:
                 yield stage
@@ -220,6 +239,74 @@ def some_messages_keep_being_dropped(stage: Stage) -> str:
     return queue.name
 
 
+def _consumer_dies(stage: Stage, queue: Any, **options: Any) -> str:
+    """For three steps, the consumer acks more messages than are lost in the whole incident."""
+    steps = itertools.count()
+
+    def send() -> None:
+        if next(steps) < 3:
+            for _ in range(10):
+                queue.send_batch(list(range(9)))
+                ack_some(queue, 10)
+        queue.send_batch(list(range(4)), **options)
+
+    stage.every_step.append(send)
+    return str(queue.name)
+
+
+def consumer_of_short_lived_messages_dies(stage: Stage) -> str:
+    return _consumer_dies(stage, stage.client.queue("quotes").create(), ttl=10)
+
+
+def consumer_of_an_evicting_queue_dies(stage: Stage) -> str:
+    return _consumer_dies(stage, stage.client.queue("positions").create(messages_max=10, overflow="drop_oldest"))
+
+
+def batch_expires_without_a_consumer(stage: Stage) -> str:
+    stage.client.queue("payouts").create(retention=600).send_batch(list(range(50)))
+    return "payouts"
+
+
+def backlog_shrinks_only_by_expiry(stage: Stage) -> str:
+    queue = stage.client.queue("offers").create()
+    for minutes in range(10, 50):
+        queue.send(minutes, ttl=60 * minutes)
+    queue.receive_batch(max_messages=1)[0].ack()
+    return queue.name
+
+
+def consumer_dies_during_a_batch(stage: Stage) -> str:
+    queue = stage.client.queue("labels").create()
+    queue.send_batch(list(range(100)))
+    stage.every_step.append(lambda: stage.elapsed_s < 400 and ack_some(queue, 10))
+    return queue.name
+
+
+def backlog_grows_at_its_rate(stage: Stage) -> str:
+    queue = stage.client.queue("faxes").create(rate={"messages": 2, "per": "1m"})
+    queue.send_batch(list(range(70)))
+    stage.every_step.append(lambda: (queue.send_batch([1, 2, 3]), ack_some(queue, 2)))
+    return queue.name
+
+
+def subscriber_hangs(stage: Stage) -> str:
+    queue = stage.client.queue("listener").create(delete_unused_after=3600)
+    queue.send_batch([1, 2])
+    stage.held[queue.name] = queue.receive_batch(max_messages=1)
+    return queue.name
+
+
+def producer_keeps_a_temporary_queue_alive(stage: Stage) -> str:
+    queue = stage.client.queue("uploads").create(delete_unused_after=400)
+    stage.every_step.append(lambda: queue.send("file"))
+    return queue.name
+
+
+def ack_some(queue: Any, count: int) -> None:
+    for message in queue.receive_batch(max_messages=count, wait=0):
+        message.ack()
+
+
 def every_attempt_fails(stage: Stage) -> str:
     stage.app.tasks["notify_shop"].enqueue(12)
     return "shop"
@@ -253,7 +340,7 @@ def long_job_keeps_failing(stage: Stage) -> str:
 
     def fail_and_start_again() -> None:
         for message in stage.held.get(queue.name, ()):
-            message.nack("out of memory")
+            message.nack("out of memory", delay=0)
         stage.held[queue.name] = queue.receive_batch()
 
     stage.every_step.append(fail_and_start_again)

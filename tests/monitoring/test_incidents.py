@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 
 import pytest
 import yaml
-from prometheus_client.parser import text_string_to_metric_families
 
 from tests import programs
 from tests.deploy.test_alerts import ALERTS, RULES
@@ -70,6 +69,14 @@ CASES = (
     Case(incidents.most_messages_expire, "messages-lost", "WorkUnfinished:messages-lost"),
     Case(incidents.some_messages_keep_being_dropped, "messages-lost", "WorkUnfinished:messages-lost"),
     Case(incidents.self_deleting_work_queue_loses_everything, "messages-lost", "WorkUnfinished:messages-lost"),
+    Case(incidents.consumer_of_short_lived_messages_dies, "messages-lost", "WorkUnfinished:messages-lost"),
+    Case(incidents.consumer_of_an_evicting_queue_dies, "messages-lost", "WorkUnfinished:messages-lost"),
+    Case(incidents.batch_expires_without_a_consumer, "messages-lost", "WorkUnfinished:messages-lost"),
+    Case(incidents.backlog_shrinks_only_by_expiry, "queue-waits messages-lost", "QueueOld"),
+    Case(incidents.consumer_dies_during_a_batch, "queue-waits", "QueueOld"),
+    Case(incidents.backlog_grows_at_its_rate, "queue-waits", "QueueOld"),
+    Case(incidents.producer_keeps_a_temporary_queue_alive, "queue-waits", "QueueOld"),
+    Case(incidents.subscriber_hangs, "lease-old queue-waits", "QueueOld"),
     Case(incidents.celery_retries_forever, "message-overdue", "WorkUnfinished:message-overdue"),
     Case(healthy.celery_with_unread_results),
     Case(healthy.celery_task_that_succeeds_at_its_eighth_retry),
@@ -85,6 +92,12 @@ CASES = (
     Case(healthy.job_within_its_long_lease),
     Case(healthy.reminders_for_later),
     Case(healthy.samples_that_may_expire),
+    Case(healthy.code_that_expires_unused),
+    Case(healthy.burst_that_drops_the_oldest),
+    Case(healthy.subscriber_that_has_gone),
+    Case(healthy.batch_in_progress),
+    Case(healthy.long_backlog_at_its_rate),
+    Case(healthy.backlog_at_an_hourly_rate),
     Case(healthy.requests_of_which_a_few_time_out),
     Case(healthy.queues_of_the_definitions_files),
 )
@@ -100,10 +113,11 @@ class Recording:
         self._step = 0
 
     def add(self, scrape: str) -> None:
-        for family in text_string_to_metric_families(scrape):
-            for each in family.samples:
-                name = series(each.name, job="trimaran", instance="a", **each.labels)
-                self._values[name][self._step] = f"{each.value:f}"
+        for line in scrape.splitlines():
+            if line and not line.startswith("#"):
+                name, _, value = line.rpartition(" ")
+                metric, _, labels = name.removesuffix("}").partition("{")
+                self._values[f'{metric}{{job="trimaran",instance="a",{labels}}}'][self._step] = f"{float(value):f}"
         self._step += 1
 
     @property
@@ -123,6 +137,8 @@ def test_incidents_are_reported_and_healthy_patterns_are_not():
         ("orders", "queue-waits", "all its leases are old"),
         ("orders", "queue-waits", "restart it"),
         ("images", "queue-waits", "Start more consumers"),
+        ("images", "queue-waits", "do not keep up"),
+        ("labels", "queue-waits", "no consumer holds any"),
         ("statements", "queue-waits", "raise the queue's age_warning"),
         ("scans", "message-overdue", "it has failed 14 times, and is now held by"),
         ("shop", "message-overdue", "times, and is delayed until"),
@@ -182,7 +198,7 @@ def test_healthy_patterns_are_silent_for_a_day(tmp_path):
             assert not stage.problems(), f"after {stage.elapsed_s / 60} minutes"
             recording.add(stage.scrape())
         assert run(["doctor", "--url", stage.client.url]) == 0
-        for queue, acked in (("bank", 1), ("videos", 1), ("reminders", 2), ("newsletter", 90)):
+        for queue, acked in (("bank", 1), ("videos", 1), ("reminders", 2), ("newsletter", 90), ("rows", 62)):
             assert stage.client.queue(queue).info()["counts"]["acked"] == acked
     checks = [expect("max_over_time(ALERTS[1d])", 5 * (steps - 1), {})]
     check(tmp_path, "5m", recording.series, checks)

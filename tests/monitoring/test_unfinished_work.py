@@ -4,7 +4,7 @@ import urllib.request
 
 import pytest
 
-from tests.monitoring import incidents
+from tests.monitoring import healthy, incidents
 from trimaran.cli.main import run
 from trimaran.storage.queries.stuck import WINDOW
 from trimaran.tasks import App
@@ -51,22 +51,55 @@ def test_old_lease_is_found_among_many_new_ones_whose_consumers_are_only_slow(st
     assert "Start more consumers" in problems["q", "queue-waits"]["remedy"]
 
 
-def test_losses_are_reported_while_nothing_is_acked(stage):
-    queue = stage.client.queue("q").create(messages_max=1, overflow="drop_oldest", retention=MINUTE)
-    for number in range(3):
-        queue.send(number)
+def test_losses_by_retention_are_reported_while_nothing_is_acked(stage):
+    queue = stage.client.queue("q").create(retention=MINUTE)
+    queue.send_batch([1, 2])
+    stage.advance(2 * MINUTE)
     assert "lost 2 " in stage.problems()["q", "messages-lost"]["what"]
-    queue.receive_batch()[0].ack()
     queue.send(3)
+    queue.receive_batch()[0].ack()
     for minutes, is_reported in ((10, False), (10, True), (45, False)):
-        stage.advance(minutes * MINUTE)
+        stage.advance(minutes * MINUTE, 5 * MINUTE)
         assert bool(stage.problems()) == is_reported
+
+
+def test_progress_and_requested_losses_are_notes_in_every_view(stage):
+    client = stage.client
+    client.queue("source").create(dead_letter_queue="dead")
+    dead = client.queue("dead").create(messages_max=1, overflow="drop_oldest")
+    stage.every_step.append(lambda: (dead.send(1), dead.send(2), incidents.ack_some(dead, 1)))
+    for start in (healthy.batch_in_progress, healthy.code_that_expires_unused, healthy.subscriber_that_has_gone):
+        start(stage)
+    stage.advance(20 * MINUTE, 2 * MINUTE)
+    assert {(each["queue"], each["code"]) for each in client.request("GET", "/v1/problems")["problems"]} == {
+        ("rows", "backlog-expected"),
+        ("watcher", "backlog-expected"),
+        ("codes", "losses-expected"),
+        ("dead", "losses-expected"),
+    }
+    assert run(["doctor", "--url", client.url]) == 0
+    assert "trimaran_problem_seconds{" not in stage.scrape()
+    with urllib.request.urlopen(f"{client.url}/console/queues/rows") as page:
+        assert page.read().count(b"are waiting in rows") == 1
+    client.queue("rows").pause()
+    client.queue("watcher").create(age_warning=10 * MINUTE)
+    assert stage.problems().keys() == {("rows", "queue-waits"), ("watcher", "queue-waits")}
+
+
+def test_loss_warning_can_still_be_declared_but_silences_nothing(stage):
+    declared = {"retention_ms": 60_000, "loss_warning": False}
+    response = stage.client.request("PUT", "/v1/queues/q", declared)
+    assert declared.items() <= response["settings"].items()
+    assert "loss_warning" in response["warnings"][0]
+    stage.client.queue("q").send(1)
+    stage.advance(2 * MINUTE)
+    assert stage.problems().keys() == {("q", "messages-lost")}
 
 
 def test_intended_waits_and_losses_are_silent(stage):
     client = stage.client
-    client.queue("samples").create(retention=MINUTE, loss_warning=False).send(1)
-    client.queue("events").create(retention=MINUTE, tags={"reply-queue": "true"}).send(1)
+    client.queue("samples").create(retention=5 * 86_400).send(1, ttl=MINUTE)
+    client.queue("events").create(retention=MINUTE, delete_unused_after=3600).send(1)
     client.queue("eta").create().send(1, delay=3600)
     client.queue("dead").create(retention=MINUTE)
     for name, target in (("moves", "dead"), ("keeps", None)):
@@ -141,10 +174,10 @@ def lose_and_ack(queue, *, lost, acked):
         pytest.param([0, 10, 20], 1, 5, [20, 30], id="losses that continue among many acks"),
         pytest.param([0, 30], 9, 20, [], id="a few losses that recur"),
         pytest.param([0, 30], 10, 20, [30, 40], id="bursts that recur among more acks"),
-        pytest.param([0], 5, 1, [20, 30, 40, 50], id="one burst with few acks"),
+        pytest.param([0], 5, 1, [], id="one burst with few acks"),
     ],
 )
-def test_losses_are_reported_if_they_continue_or_outnumber_the_acks(stage, losses_at, lost, acked, reported_at):
+def test_evictions_are_reported_if_they_continue(stage, losses_at, lost, acked, reported_at):
     queue = stage.client.queue("q").create(messages_max=1, overflow="drop_oldest")
     reported = []
     for minute in range(0, 80, 10):

@@ -11,7 +11,7 @@ the GIL after each row would have to wait for the busy event loop every time.
 import asyncio
 import hashlib
 import sqlite3
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from itertools import pairwise
@@ -84,6 +84,16 @@ SELECT json_group_object(CAST(series AS TEXT), json_array(came * 1000.0 / :ms, w
     WHERE times.step = :step AND times.at > :since GROUP BY series
 )
 """
+_WORK = """
+SELECT json_group_object(name, json_array(covered_ms, came, acked)) FROM (
+    SELECT wanted.key AS name, sum(covered_ms) AS covered_ms,
+        sum(ifnull(came, 0)) AS came, sum(ifnull(went, 0)) AS acked
+    FROM json_each(?) AS wanted
+    CROSS JOIN times ON times.step = json_extract(value, '$[1]') AND times.at > json_extract(value, '$[2]')
+    LEFT JOIN samples ON samples.step = times.step AND samples.at = times.at AND series = json_extract(value, '$[0]')
+    GROUP BY name
+)
+"""
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 Direction = Literal["came", "went"]
@@ -115,6 +125,21 @@ class Rates(msgspec.Struct, array_like=True, frozen=True, gc=False):
             return 0
         gain = self.out_per_s - self.in_per_s
         return round(1000 * ready / gain) if gain > 0 else None
+
+
+class Work(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The number of messages that entered a queue, and that were acked, in a time of `covered_ms`."""
+
+    covered_ms: int
+    came: int
+    acked: int
+
+
+def work_series(series: int) -> int:
+    """Return the id of a queue's second series, in which `went` counts only acks. A column for them would make the file
+    unusable after a rollback.
+    """
+    return INCOMPLETE - 1 - series
 
 
 def series_of(queue: QueueInfo) -> int:
@@ -167,6 +192,19 @@ class FlowHistory:
             return msgspec.json.decode(text, type=dict[int, Rates])
 
         return await self._in_thread(rates, READ_TIMEOUT_S)
+
+    async def work(self, now_s: int, starts_s: Iterable[tuple[QueueInfo, int]]) -> dict[str, Work]:
+        """Sum the samples of each queue that began after its start time. A queue is missing if there are none."""
+        wanted = {}
+        for queue, start_s in starts_s:
+            step_s = next((step_s for step_s, kept_s in TIERS.items() if kept_s >= now_s - start_s), max(TIERS))
+            wanted[queue.queue] = work_series(series_of(queue)), step_s, start_s + STEP_S
+
+        def work(database: sqlite3.Connection) -> dict[str, Work]:
+            (text,) = database.execute(_WORK, (msgspec.json.encode(wanted).decode(),)).fetchone()
+            return msgspec.json.decode(text, type=dict[str, Work])
+
+        return await self._in_thread(work, READ_TIMEOUT_S)
 
     async def sums(self, now_s: int, column: Direction) -> dict[int, int]:
         """Sum the recent inflow or outflow of every active series. The sums have the same order as the current rates.

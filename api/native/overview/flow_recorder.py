@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 import structlog
 
 from trimaran.api.native.overview.batches import in_batches
-from trimaran.api.native.overview.flow_history import ALL_QUEUES, INCOMPLETE, STEP_S, FlowHistory, Measured
+from trimaran.api.native.overview.flow_history import ALL_QUEUES, INCOMPLETE, STEP_S, FlowHistory, Measured, work_series
 from trimaran.api.native.overview.queue_table import Queues, QueueTables
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
@@ -34,6 +34,7 @@ class FlowRecorder:
         self._tables = tables
         self._totals: dict[int, tuple[int, int]] | None = None
         """The total inflow and outflow of each series at the previous sample; None if there is no valid one."""
+        self._acked: dict[int, int] = {}
         self._last_s = 0.0
         self._last_wall_s = 0
         self._is_incomplete = False
@@ -61,6 +62,7 @@ class FlowRecorder:
             # space for the queues.
             return
         totals: dict[int, tuple[int, int]] = {}
+        acked: dict[int, int] = {}
         measured: dict[int, Measured] = {}
         queues = Queues()
         combined = (0, 0, 0, 0)
@@ -79,6 +81,12 @@ class FlowRecorder:
             row = max(0, came - came_before), max(0, went - went_before), queue.ready, oldest_s
             if any(row):
                 measured[series] = row
+            counts = queue.counts
+            acked_before = self._acked.get(series, counts.acked if has_returned else 0)
+            acked[series] = counts.acked
+            # Progress is judged only where messages wait or get lost.
+            if (oldest_s or counts.expired or counts.dropped) and (row[0] or counts.acked > acked_before):
+                measured[work_series(series)] = row[0], max(0, counts.acked - acked_before), 0, 0
         async for batch in in_batches(zip(queues.series, queues.all, strict=True)):
             for series, queue in batch:
                 if series in measured:
@@ -90,6 +98,7 @@ class FlowRecorder:
             measured = dict.fromkeys((INCOMPLETE, *totals), (0, 0, 0, 0)) | measured
         covered_ms = max(1, round(1000 * (monotonic_s - self._last_s)))
         self._totals = totals
+        self._acked = acked
         self._last_s = monotonic_s
         self._last_wall_s = now_s
         if before is not None:

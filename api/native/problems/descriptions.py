@@ -14,16 +14,17 @@ from trimaran.storage.records.queues import Losses
 from trimaran.storage.records.tasks import DESTINATION_DELETED
 
 
-def backlog(queue: QueueInfo, related: Finding | None) -> Finding:
+def backlog(queue: QueueInfo, related: Finding | None, *, has_acks: bool) -> Finding:
     """Report that a queue's ready messages have waited too long.
 
     `related` is another finding that explains the backlog, or None. Such a finding says either that pushes to the
     queue's target are slowed down, or that all of the queue's leases have lasted too long. The queue's own limits are
-    checked before its consumers, because more consumers would not help against a limit.
+    checked before its consumers, because more consumers would not help against a limit. `has_acks` says
+    whether the queue is known to have had recent acks.
     """
     settings = queue.settings
     report = partial(finding, "queue-waits", queue=queue.queue, since_ms=queue.oldest_ms)
-    what = f"{queue.ready:,} {'message is' if queue.ready == 1 else 'messages are'} waiting in {queue.queue}"
+    what = _waiting(queue)
     if related and related.code == "push-slowed":
         return report(f"{what}: the endpoint of its push target accepts them too slowly", is_slowed=True)
     if settings.paused:
@@ -34,13 +35,24 @@ def backlog(queue: QueueInfo, related: Finding | None) -> Finding:
         return report(f"{what}: its concurrency_max of {settings.concurrency_max:,} is reached", is_at_concurrency=True)
     leased = f"{queue.leased:,} {'is' if queue.leased == 1 else 'are'} leased"
     limits = [name for name in ("rate", "group_rate") if getattr(settings, name)]
-    if queue.leased:
+    if queue.leased or has_acks:
         limits += [name for name in ("group_concurrency_max", "single_active", "fifo") if getattr(settings, name)]
     if limits:
         return report(f"{what}: {leased}, and its settings limit deliveries ({', '.join(limits)})", is_limited=True)
-    if queue.leased:
+    if queue.leased or has_acks:
         return report(f"{what}: {leased}, and its consumers do not keep up", is_busy=True)
-    return report(f"{what}: no consumer is receiving")
+    return report(f"{what}: no consumer {'holds any' if queue.counts.delivered else 'is receiving'}")
+
+
+def expected_backlog(queue: QueueInfo, *, is_abandoned: bool) -> Finding:
+    """Note a backlog that shrinks, or that will be deleted with its queue."""
+    why = "the queue deletes itself when it is unused" if is_abandoned else "its consumers are working them off"
+    what = f"{_waiting(queue)}: {why}"
+    return finding("backlog-expected", what, queue=queue.queue, since_ms=queue.oldest_ms, is_abandoned=is_abandoned)
+
+
+def _waiting(queue: QueueInfo) -> str:
+    return f"{queue.ready:,} {'message is' if queue.ready == 1 else 'messages are'} waiting in {queue.queue}"
 
 
 def _about(queue: str, message: StuckMessage) -> dict[str, Any]:
@@ -75,11 +87,13 @@ def old_lease(queue: QueueInfo, message: StuckMessage) -> Finding:
     return finding("lease-old", what, setting=setting, **_about(queue.queue, message))
 
 
-def lost_messages(queue: QueueInfo, series: Losses) -> Finding:
+def lost_messages(queue: QueueInfo, series: Losses, *, is_incident: bool) -> Finding:
     """Report messages that have expired or were dropped."""
     acked = queue.counts.acked - series.acked
     count = f"{acked:,} {'was' if acked == 1 else 'were'}" if acked > 0 else "none was"
     what = f"{queue.queue} has lost {series.count:,} of its messages to expiry or overflow, and {count} acked meanwhile"
+    if not is_incident:
+        return finding("losses-expected", what, queue=queue.queue, since_ms=series.first_ms)
     return finding("messages-lost", what, queue=queue.queue, since_ms=series.first_ms, has_no_acks=acked <= 0)
 
 

@@ -28,9 +28,10 @@ from trimaran.api.native.problems.backups import backup_problems, missing_backup
 from trimaran.api.native.problems.descriptions import backlog
 from trimaran.api.native.problems.interruptions import interruption_problems
 from trimaran.api.native.problems.policies import unenforced_policies
+from trimaran.api.native.problems.progress import has_old_backlog
 from trimaran.api.native.problems.push import allow_list_problems, target_problems, visible_targets
 from trimaran.api.native.problems.quotas import quota_problems
-from trimaran.api.native.problems.stuck import StuckWork, has_old_backlog, visible_stuck_work
+from trimaran.api.native.problems.stuck import StuckWork, visible_stuck_work
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import Section
 from trimaran.cluster.client.errors import ClusterError
@@ -107,13 +108,13 @@ def problems_of(
     of_targets = list(target_problems(targets))
     failing = _with_failing_target(of_targets)
     related = _related_findings(stuck, of_targets)
-    overdue = _overdue(queues, own, now_ms, {*stuck.blocking, *failing})
-    backlogs = [backlog(queue, related.get(name)) for queue in overdue]
+    overdue = _overdue(queues, own, now_ms, {*stuck.blocking, *stuck.expected, *failing})
+    backlogs = [backlog(queue, related.get(name), has_acks=name in stuck.consumed) for queue in overdue]
     others = _other_problems(queues, own)
     return sort_by_severity([*of_targets, *backlogs, *others, *stuck.findings(queues.sources, failing)])
 
 
-def _with_failing_target(of_targets: list[Finding]) -> set[str]:
+def _with_failing_target(of_targets: Sequence[Finding]) -> set[str]:
     """Return the queues whose push target is failing.
 
     The failing target explains why such a queue has old messages, so those messages are not reported separately.
@@ -121,7 +122,7 @@ def _with_failing_target(of_targets: list[Finding]) -> set[str]:
     return {each.queue for each in of_targets if each.code == "push-failing"}
 
 
-def _related_findings(stuck: StuckWork, of_targets: list[Finding]) -> dict[str, Finding]:
+def _related_findings(stuck: StuckWork, of_targets: Sequence[Finding]) -> dict[str, Finding]:
     """Return, by queue, the finding that would explain a backlog in that queue.
 
     The finding says either that pushes to the queue's target are slowed down, or that all of the queue's leases have
@@ -133,8 +134,8 @@ def _related_findings(stuck: StuckWork, of_targets: list[Finding]) -> dict[str, 
 async def queue_problems(
     queues: Queues,
     now_ms: int,
-    blocked: Container[str] = (),
-    related: Mapping[str, Finding] = frozendict(),
+    stuck: StuckWork,
+    of_targets: Sequence[Finding] = (),
     limit: int = PER_CODE_MAX,
 ) -> tuple[list[Finding], int]:
     """Find the queues that are full, have an old backlog, or hold dead letters.
@@ -142,6 +143,8 @@ async def queue_problems(
     When consumers fail, all queues may have a backlog at the same time. Findings are therefore built only for the
     oldest backlogs, and the number of the remaining ones is returned as well.
     """
+    blocked = {*stuck.blocking, *stuck.expected, *_with_failing_target(of_targets)}
+    related = _related_findings(stuck, of_targets)
     worst = list[QueueInfo]()
     count = 0
     async for batch in in_batches(queues.all):
@@ -149,7 +152,8 @@ async def queue_problems(
             worst = sorted(worst + overdue, key=attrgetter("oldest_ms"))[:limit]
             count = count + len(overdue)
     others = [*_other_problems(queues, batch) async for batch in in_batches(await _suspects(queues))]
-    return [backlog(queue, related.get(queue.queue)) for queue in worst] + others, count - len(worst)
+    backlogs = [backlog(each, related.get(each.queue), has_acks=each.queue in stuck.consumed) for each in worst]
+    return backlogs + others, count - len(worst)
 
 
 def _overdue(queues: Queues, batch: list[QueueInfo], now_ms: int, blocked: Container[str]) -> list[QueueInfo]:
@@ -286,8 +290,7 @@ async def find_problems(request: web.Request, limit: int) -> Problems:
     problems.push_targets = targets
     of_targets = list(target_problems(targets))
     failing = _with_failing_target(of_targets)
-    related = _related_findings(stuck, of_targets)
-    found, more_waiting = await queue_problems(queues, now_ms, {*stuck.blocking, *failing}, related, limit)
+    found, more_waiting = await queue_problems(queues, now_ms, stuck, of_targets, limit)
     async for batch in in_batches(chain(found, of_targets, stuck.findings(queues.sources, failing))):
         problems.add(batch)
     if more_waiting:

@@ -2,7 +2,7 @@
 
 A message is reported when it is older than its queue allows (`QueueSettings.allowed_age_ms`). The code of the report
 says how the message has spent that time. A message that has failed many times, lost messages and a failing schedule are
-reported at any age.
+reported at any age. `progress` decides whether a backlog or a loss is only a note.
 
 A queue is inspected only if its counters show that it could have a stuck message. Even then, only a bounded sample of
 its messages is read (`storage.queries.stuck`). All reads go to this node's own replica.
@@ -11,6 +11,7 @@ its messages is read (`storage.queries.stuck`). All reads go to this node's own 
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 
 import msgspec
@@ -19,8 +20,20 @@ from aiohttp import web
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.submit import continue_local_read
 from trimaran.api.native.overview.batches import in_batches
+from trimaran.api.native.overview.flow import HISTORY
+from trimaran.api.native.overview.flow_history import Work
 from trimaran.api.native.overview.queue_table import TABLES, Cached
 from trimaran.api.native.problems import descriptions
+from trimaran.api.native.problems.progress import (
+    has_old_backlog,
+    holds_replies,
+    is_abandoned,
+    is_draining,
+    is_loss_incident,
+    is_temporary,
+    window_start_s,
+)
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.diagnosis.problems import Finding, finding
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.operations.refusals import RIGHT_ENDED, Refused
@@ -33,18 +46,14 @@ from trimaran.storage.operations.stuck import (
     StuckMessagesWithAges,
     StuckQueue,
 )
-from trimaran.storage.records.queues import Losses
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import QUEUES, SCHEDULES, TOPICS
-from trimaran.storage.settings import WARNING_AGE_MS
 from trimaran.storage.work import losses
 
 FAILURES_MIN = 10
 """The number of failed deliveries from which a message is reported, in a queue without `attempts_max`."""
 FAILURES_WITH_LIMIT_MIN = 100
 """The same for a queue with `attempts_max`. Its owner expects retries, and is alerted when they run out."""
-REPLY_TAG = "reply-queue"
-"""A queue with this tag, whatever its value, holds replies that may stay unread. They are not reported as problems."""
 QUEUES_PER_QUERY = 50
 WAIT_S = 2.0
 """How long a request waits for a check of all queues. A scrape that timed out would make the node look down."""
@@ -65,6 +74,10 @@ class StuckWork(msgspec.Struct):
     """For each queue in which every lease has lasted too long, the finding about the oldest lease. If the queue also
     has a backlog, this finding is given as the cause.
     """
+    expected: set[str] = set()
+    """The queues whose backlog has a note instead of a warning."""
+    consumed: set[str] = set()
+    """The queues with recent acks."""
     of_queues: dict[str, list[Finding]] = {}
     schedules: list[FailingSchedule] = []
     is_outdated: bool = False
@@ -75,9 +88,11 @@ class StuckWork(msgspec.Struct):
         return StuckWork(
             {name: message for name, message in self.blocking.items() if sees(name, QUEUES)},
             {name: message for name, message in self.failing.items() if sees(name, QUEUES)},
-            # `lease_ages_ms` and `hung` need no filtering, because callers look up only visible queues in them.
+            # These need no filtering, because callers look up only visible queues in them.
             self.lease_ages_ms,
             self.hung,
+            self.expected,
+            self.consumed,
             {name: found for name, found in self.of_queues.items() if sees(name, QUEUES)},
             [
                 each
@@ -89,7 +104,13 @@ class StuckWork(msgspec.Struct):
         )
 
     def add(
-        self, queue: QueueInfo, found: StuckQueue, progress: QueueProgress, oldest: Sequence[StuckMessage], now_ms: int
+        self,
+        queue: QueueInfo,
+        found: StuckQueue,
+        progress: QueueProgress,
+        oldest: Sequence[StuckMessage],
+        work: Work | None,
+        now_ms: int,
     ) -> None:
         """Add the findings for one inspected queue.
 
@@ -109,33 +130,45 @@ class StuckWork(msgspec.Struct):
                 findings.append(descriptions.failing_message(name, found.failing, settings.attempts_max))
         if lease := progress.oldest_lease:
             self.lease_ages_ms[name] = max(0, now_ms - lease.since_ms)
-            is_old = self.lease_ages_ms[name] > settings.old_lease_ms and not _holds_replies(queue)
+            is_old = self.lease_ages_ms[name] > settings.old_lease_ms and not holds_replies(queue)
             if is_old and lease.message_id != blocking_id:
                 findings.append(descriptions.old_lease(queue, lease))
                 if now_ms - progress.newest_lease_ms > settings.old_lease_ms:
                     self.hung[name] = findings[-1]
-        # Report an overdue message only if no other finding, and no backlog, already explains why messages are late.
-        is_explained = bool(findings) or has_old_backlog(queue, now_ms)
-        if not is_explained and (message := _most_overdue(queue, oldest, now_ms)):
+        if work and work.acked:
+            self.consumed.add(name)
+        is_gone = is_abandoned(queue, work, now_ms)
+        is_expected = is_gone or is_draining(queue, work, now_ms)
+        if has_old_backlog(queue, now_ms):
+            if is_expected:
+                self.expected.add(name)
+                findings.append(descriptions.expected_backlog(queue, is_abandoned=is_gone))
+        # Report an overdue message only if nothing else explains why messages are late.
+        elif not (findings or is_expected) and (message := _most_overdue(queue, oldest, now_ms)):
             findings.append(descriptions.overdue_message(name, message))
-        if progress.losses and _keeps_losing(queue, progress.losses, now_ms):
-            findings.append(descriptions.lost_messages(queue, progress.losses))
+        if (
+            (series := progress.losses)
+            and not holds_replies(queue)
+            and not losses.is_over(series, queue.counts.acked, now_ms)
+        ):
+            is_incident = not is_gone and is_loss_incident(queue, series, work, now_ms)
+            findings.append(descriptions.lost_messages(queue, series, is_incident=is_incident))
         if findings:
             self.of_queues[name] = findings
 
     def findings(self, dead_letter_queues: Container[str], failing_targets: Container[str] = ()) -> Iterator[Finding]:
         """Yield the findings about all queues and schedules, except those that are expected or redundant.
 
-        In `dead_letter_queues`, messages are expected to grow old and to expire. The queues in `failing_targets`
-        already have a finding about their push target, which explains why their messages are overdue.
+        In `dead_letter_queues`, messages are expected to grow old, and losses are notes. The queues in
+        `failing_targets` already have a finding about their push target, which explains why their messages are overdue.
         """
         for name, found in self.of_queues.items():
-            expected = set[str]()
-            if name in dead_letter_queues:
-                expected = {"message-overdue", "messages-lost"}
-            elif name in failing_targets:
-                expected = {"message-overdue"}
-            yield from (each for each in found if each.code not in expected)
+            is_explained = name in dead_letter_queues or name in failing_targets
+            for each in found:
+                if each.code == "messages-lost" and name in dead_letter_queues:
+                    yield finding("losses-expected", each.what, queue=name, since_ms=each.since_ms)
+                elif not (is_explained and each.code in ("message-overdue", "backlog-expected")):
+                    yield each
         yield from map(descriptions.failing_schedule, self.schedules)
         if self.is_outdated:
             what = "The check for stuck messages and failing schedules is still running"
@@ -153,23 +186,10 @@ def stuck_cache() -> Cached[StuckWork]:
 # --- judging ----------------------------------------------------------------------------------------------------------
 
 
-def has_old_backlog(queue: QueueInfo, now_ms: int) -> bool:
-    """Whether a message has been ready for longer than its queue allows."""
-    return 0 < queue.oldest_ms < now_ms - queue.settings.allowed_age_ms and not _holds_replies(queue)
-
-
-def _holds_replies(queue: QueueInfo) -> bool:
-    """Whether a queue is declared to hold replies, which a client may never read. Its own limits take precedence."""
-    settings = queue.settings
-    if settings.age_warning_ms or settings.lease_warning_ms:
-        return False
-    return REPLY_TAG in settings.tags
-
-
 def _most_overdue(queue: QueueInfo, oldest: Sequence[StuckMessage], now_ms: int) -> StuckMessage | None:
     """Return the oldest message in `oldest` that exceeds the age that its queue allows, or None."""
     settings = queue.settings
-    if _holds_replies(queue):
+    if holds_replies(queue):
         return None
     for message in sorted(oldest, key=lambda each: each.since_ms):
         if message.is_running_normally and settings.lease_warning_ms:
@@ -180,35 +200,6 @@ def _most_overdue(queue: QueueInfo, oldest: Sequence[StuckMessage], now_ms: int)
         if now_ms - message.since_ms > allowed_ms:
             return message
     return None
-
-
-def _keeps_losing(queue: QueueInfo, series: Losses, now_ms: int) -> bool:
-    """Whether to report a series of messages that a queue has lost through expiry or overflow.
-
-    A series that has ended (`losses.is_over`) is never reported. For any other series, there are three cases.
-
-    If the queue has never had a consumer, the losses are reported at once.
-
-    If the queue has acked at least as many messages as it has lost since the series began, the losses are reported only
-    if they persist. The first and the last loss must be more than `WARNING_AGE_MS` apart, and the last loss must be
-    less than `WARNING_AGE_MS` ago.
-
-    In all other cases, the losses are reported once the first loss is more than `WARNING_AGE_MS` ago.
-    """
-    acked = queue.counts.acked
-    if not _may_report_losses(queue) or losses.is_over(series, acked, now_ms):
-        return False
-    if not (acked or queue.leased):  # no consumer has ever acked a message here, and none holds one
-        return True
-    if losses.is_mostly_acked(series, acked):
-        return series.last_ms - series.first_ms > WARNING_AGE_MS > now_ms - series.last_ms
-    return now_ms - series.first_ms > WARNING_AGE_MS
-
-
-def _may_report_losses(queue: QueueInfo) -> bool:
-    """Whether a queue has ever lost messages, and its settings allow these losses to be reported."""
-    has_losses = queue.counts.expired + queue.counts.dropped > 0
-    return has_losses and queue.settings.loss_warning and not _holds_replies(queue)
 
 
 def _failures_min(queue: QueueInfo) -> int:
@@ -252,7 +243,7 @@ async def find_stuck_messages(request: web.Request, queues: Sequence[QueueInfo],
     """Inspect those of `queues` that may have a stuck message. Raises `ClusterError`."""
     by_allowed_age = defaultdict[int, list[QueueInfo]](list)
     async for batch in in_batches(queues):
-        for queue in filter(_may_be_stuck, batch):
+        for queue in (each for each in batch if _may_be_stuck(each, now_ms)):
             by_allowed_age[queue.settings.allowed_age_ms].append(queue)
     stuck = StuckWork()
     for allowed_ms, suspects in by_allowed_age.items():
@@ -272,18 +263,27 @@ async def _inspect(
             return
         progress = page.progress if isinstance(page, StuckMessagesWithAges) else {}
         oldest = page.oldest if isinstance(page, StuckMessagesWithAges) else {}
+        starts_s = []
+        for queue in batch:
+            oldest_ms = min([queue.oldest_ms or now_ms, *(each.since_ms for each in oldest.get(queue.queue, ()))])
+            starts_s.append((queue, window_start_s(queue, oldest_ms, now_ms)))
+        work: dict[str, Work] = {}
+        with suppress(ClusterError):  # without the history, no backlog is known to shrink
+            work = await request.config_dict[HISTORY].work(now_ms // 1000, starts_s)
         for queue, found in zip(batch, page.queues, strict=False):
             name = queue.queue
-            stuck.add(queue, found, progress.get(name, QueueProgress()), oldest.get(name, ()), now_ms)
+            stuck.add(queue, found, progress.get(name, QueueProgress()), oldest.get(name, ()), work.get(name), now_ms)
         done += len(page.queues)
 
 
-def _may_be_stuck(queue: QueueInfo) -> bool:
-    """Whether a queue's counters suggest a problem that can only be confirmed by inspecting the queue's messages.
+def _may_be_stuck(queue: QueueInfo, now_ms: int) -> bool:
+    """Whether a queue's counters suggest a problem that only its messages and its recent work can confirm.
 
-    A backlog is not such a problem, because the counters alone reveal it.
+    The counters alone reveal a backlog that no consumer has ever worked on.
     """
-    if queue.leased or _may_report_losses(queue):
+    if queue.leased or queue.counts.expired or queue.counts.dropped:
+        return True
+    if (queue.counts.acked or is_temporary(queue)) and has_old_backlog(queue, now_ms):
         return True
     if queue.delayed and (queue.counts.delivered or (queue.settings.fifo and queue.ready)):
         return True  # a delayed message may be a task library's retry, or may block a FIFO group
