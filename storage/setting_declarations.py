@@ -31,7 +31,8 @@ class Setting(NamedTuple):
     """The declaration of a queue setting. Its description is in a `msgspec.Meta` beside it."""
 
     label: str
-    section: Section
+    section: Section | None
+    """None for a setting that no longer has an effect. The form, the reference and the Python client omit it."""
     level: int
     """The level that any value other than the default needs. The rules read it, so a released value stays."""
     limits: tuple[int, int] | None = None

@@ -136,8 +136,9 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
         Backoff | None,
         Setting("Backoff", Section.RETRIES, LEVEL_MIN, example='{"base": "30s", "max": "10m"}'),
         Meta(
-            description="The delay before a retry, if the nack does not specify a delay. If unset, retries are "
-            "immediate."
+            description="The delay before a retry, if the nack does not specify a delay. If unset, the delay is "
+            "one second, and doubles with each attempt up to 15 seconds, with jitter (level 14). With "
+            '`{"base_ms": 0}`, retries are immediate.'
         ),
     ] = None
     # One body must leave space for others in a log entry: see `limits.ENTRY_BYTES_MAX`.
@@ -339,8 +340,8 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     ] = 0
     loss_warning: Annotated[
         bool,
-        Setting("Report lost messages", Section.WARNINGS, WORK_WARNINGS_LEVEL),
-        Meta(description="Report a problem if messages keep expiring or being dropped."),
+        Setting("Report lost messages", None, WORK_WARNINGS_LEVEL),
+        Meta(description="It has no effect. It is stored and returned only for the programs that still declare it."),
     ] = True
     age_warning_ms: Annotated[
         int,
@@ -348,8 +349,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
         Meta(
             description="The age at which an unfinished message is reported as a problem. The age counts from when the "
             "message first became available for delivery. With 0, the limit is 15 minutes. For a leased message, that "
-            "default limit rises to `lease_ms` if `lease_ms` is longer. The default limit does not apply to a "
-            "queue with the tag `reply-queue`."
+            "default limit rises to `lease_ms` if `lease_ms` is longer. A backlog that shrinks is only a note."
         ),
     ] = 0
 

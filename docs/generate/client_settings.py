@@ -32,7 +32,8 @@ NESTED_DEFAULTS: dict[str, dict[str, Any]] = {{
 
 def render() -> str:
     """Return the source of the file, with its generated part up to date."""
-    settings = {name: field for name, field in SETTINGS.items() if name != "sqs"}  # which the SQS API sets
+    # Only the SQS API sets `sqs`.
+    settings = {name: field for name, field in SETTINGS.items() if field.declared.section and name != "sqs"}
     generated = _TEMPLATE.format(
         fields="".join(f"    {name.removesuffix('_ms')}: {_type(name, field)}\n" for name, field in settings.items()),
         durations="".join(f'    "{name.removesuffix("_ms")}",\n' for name in settings if name.endswith("_ms")),

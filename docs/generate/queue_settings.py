@@ -23,7 +23,9 @@ def blocks() -> list[str]:
             """curl -X PATCH localhost:7700/v1/queues/orders --json '{"attempts_max": 5, "lease_ms": 60000}'""",
             "sh",
         ),
-        _table({name: field._replace(default=DEFAULTS[name]) for name, field in SETTINGS.items()}),
+        _table(
+            {name: field._replace(default=DEFAULTS[name]) for name, field in SETTINGS.items() if field.declared.section}
+        ),
     ]
     for kind in dict.fromkeys(field.compound for field in SETTINGS.values() if field.compound):
         page += [f"## {kind.__name__}", prose(inline(kind.__doc__)), _table(read_parts(kind))]
