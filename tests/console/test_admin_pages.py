@@ -151,7 +151,8 @@ async def test_queue_whose_messages_all_expire_is_not_called_steady(
         node.client.pass_time(0)
         await recorded.step(sent=5)
     for is_reported in (True, False):
-        await ask(node, "PATCH", "/v1/queues/jobs", {"delete_unused_after_ms": 0 if is_reported else 3_600_000})
+        temporary = {"delete_unused_after_ms": 0 if is_reported else 3_600_000}
+        await ask(node, "PATCH", "/v1/queues/jobs?confirm=true", temporary)
         for path in ("/queues", "/queues/jobs", "/queues/jobs/flow", "/queues/jobs/consumers"):
             text = (await Visitor(node).get(path)).text
             assert ("losing messages" in text, "steady" in text) == (is_reported, not is_reported), path

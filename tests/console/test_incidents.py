@@ -118,7 +118,7 @@ async def test_each_problem_leads_to_its_cause_and_ends_with_its_repair(chromium
             incidents.poison_message(stage): poison_message,
             incidents.hung_periodic_task(stage): hung_periodic_task,
             incidents.hung_consumer(stage): hung_consumer,
-            incidents.slow_consumer(stage): slow_consumer,
+            incidents.slow_consumer(stage, steps=400): slow_consumer,
             incidents.backlog_in_last_queue(stage, earlier=12): backlog_in_last_queue,
             incidents.everything_expires(stage): everything_expires,
         }

@@ -29,8 +29,7 @@ async def test_settings_are_saved_after_review_and_can_be_undone() -> None:
         await ask(visitor.node, "PUT", JOBS, {"backoff": {}, "tags": {"é": "\u202e"}, "dead_letters_from": []})
         before = await settings(visitor)
         form = (await visitor.get(SETTINGS)).form(do="review")
-        shown = {name.split(".")[1] for name in form if name.startswith("was.")}
-        assert shown == {*QueueSettings.__struct_fields__} - {"loss_warning"}
+        assert {name.split(".")[1] for name in form if name.startswith("was.")} == {*QueueSettings.__struct_fields__}
         assert "No changes" in (await review(visitor, lease_ms="30000")).text
         cleared = {"backoff.kind": "none", "tags": "", "dead_letters_from": ""}
         page = await review(visitor, lease_ms="120 s", dead_letter_queue="7", fair="true", **cleared)

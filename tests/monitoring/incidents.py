@@ -188,9 +188,10 @@ def hung_consumer(stage: Stage) -> str:
     return queue.name
 
 
-def slow_consumer(stage: Stage) -> str:
+def slow_consumer(stage: Stage, steps: int = 200) -> str:
+    """The backlog lasts for this many steps, which must be more than six hours."""
     queue = stage.client.queue("images").create()
-    queue.send_batch([{"image": number} for number in range(200)])
+    queue.send_batch([{"image": number} for number in range(steps)])
 
     def finish_one() -> None:
         for message in stage.held.get(queue.name, ()):
