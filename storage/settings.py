@@ -137,7 +137,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
         Setting("Backoff", Section.RETRIES, LEVEL_MIN, example='{"base": "30s", "max": "10m"}'),
         Meta(
             description="The delay before a retry, if the nack does not specify a delay. If unset, the delay is "
-            "one second, and doubles with each attempt up to 15 seconds, with jitter (level 14). With "
+            "one second, and doubles with each attempt up to 15 seconds. With "
             '`{"base_ms": 0}`, retries are immediate.'
         ),
     ] = None

@@ -305,6 +305,8 @@ def _put_out(call: Call, put: PutQueue, notes: Sequence[str], outcome: QueuePut)
         missing = settings.dead_letter_queue
         stays = f"there is no queue {missing} yet; until it is created, dead letters stay in this queue"
         warnings.append(f"dead_letter_queue: {stays}")
+    if not settings.loss_warning:
+        warnings.append("loss_warning: it no longer has an effect; stop declaring it, and set it to true")
     if isinstance(outcome, QueuePutWhilePaused):
         out.settings["paused"] = True
         warnings.append(f"paused: the queue stays paused until POST /v1/queues/{name}/resume")

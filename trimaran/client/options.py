@@ -84,7 +84,6 @@ class Settings(TypedDict, total=False):
     paused: bool
     count_only_ready: bool
     lease_warning: Duration
-    loss_warning: bool
     age_warning: Duration
 
 
