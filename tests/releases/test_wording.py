@@ -9,12 +9,13 @@ from trimaran import APIError
 from trimaran.api.input import container
 from trimaran.api.native.workflows.upload import _refused
 from trimaran.api.push.stored_targets import UNREADABLE
+from trimaran.client.suspects import POSTPONED
 from trimaran.cluster.diagnosis.known_damage import LOST_WRITES
 from trimaran.cluster.network.admission import ADD_IT, CONFLICTING_HISTORIES
 from trimaran.cluster.network.tls import UNKNOWN_AUTHORITY
 from trimaran.storage.base.store_key import StorageKeyError, find_key
 from trimaran.storage.operations.refusals import WORKFLOW_INVALID, Refused, WorkflowFault
-from trimaran.tasks.runtime.suspects import POSTPONED, PROCESS_ENDED
+from trimaran.tasks.runtime.suspects import PROCESS_ENDED
 from trimaran.testing import InMemoryCluster
 
 pytestmark = pytest.mark.slow

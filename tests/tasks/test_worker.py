@@ -11,8 +11,8 @@ import pytest
 from tests.client.pages import read_page
 from tests.waiting import eventually
 from trimaran import Full, TrimaranError
+from trimaran.client import suspects
 from trimaran.tasks import App, DeadLetter, TaskFailed, Worker, current_task
-from trimaran.tasks.runtime import suspects
 from trimaran.testing import InMemoryCluster
 
 pytestmark = pytest.mark.slow
@@ -223,8 +223,7 @@ async def test_log_has_one_line_for_each_attempt_and_text_cannot_forge_another(a
     ("attempts_max", "expiries", "leased"), [(5, 1, 3), (5, 2, 1), (2, 1, 1)], ids=["once", "twice", "last attempt"]
 )
 async def test_jobs_whose_worker_died_repeatedly_are_held_one_at_a_time(attempts_max, expiries, leased, monkeypatch):
-    monkeypatch.setattr(suspects, "START_DELAY_S", 0)
-    monkeypatch.setattr(suspects, "POSTPONE_RANGE_S", (600, 600))
+    monkeypatch.setattr(suspects, "SPACING_S", 600)
     app, running = App(), []
 
     @app.task

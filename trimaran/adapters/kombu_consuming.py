@@ -198,7 +198,7 @@ class ConsumingChannel(Topology):
         """Pass the prefetched messages to their callbacks, and return how many there were."""
         count = 0
         for receipt in list(self._prefetcher.fetched):
-            if self._limit.is_reached:
+            if self._limit.is_reached or receipt in self._prefetcher.screen.pending:
                 break
             message = self._prefetcher.take_by_receipt(receipt)
             if message is None:

@@ -13,6 +13,7 @@ from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Duration
 from trimaran.client.queues import AsyncQueue
 from trimaran.client.subscription import Subscription
+from trimaran.client.suspects import PROCESS_TURN, Screen, Turn
 from trimaran.client.workers import new_worker_name, return_after_s, worker_params
 
 DEFAULT_BUFFER_SIZE = 100
@@ -42,6 +43,9 @@ class Prefetcher:
     The consumer handles messages concurrently. To keep a FIFO group in order, the prefetcher therefore receives only
     one message of the group at a time.
 
+    A redelivered message, and those behind it, stay in the buffer until `screen` has checked it. See
+    `trimaran.client.suspects`.
+
     If the connection breaks, the prefetcher has a grace period of 3 seconds by default to subscribe again. After that,
     the cluster gives the prefetcher's messages to other consumers. See `trimaran.client.workers`.
 
@@ -53,7 +57,8 @@ class Prefetcher:
         must be called on that loop. The task worker and taskiq do everything on that loop.
 
         kombu and dramatiq consume messages on a separate thread. That thread may call `take_next`, `take_by_receipt`,
-        `record_completion` and `is_waiting_for`. It may also assign `ranks`, and read `fetched` and `unsettled`.
+        `record_completion` and `is_waiting_for`. It may also assign `ranks`, and read `fetched`, `unsettled` and
+        `screen.pending`.
 
         No lock protects the buffer. `dict.pop` is atomic, so only one thread can succeed in removing a message, and
         that thread then owns the message. Copy `fetched` or `unsettled` before you iterate over it.
@@ -67,6 +72,7 @@ class Prefetcher:
         name: str = "",
         can_stop: Callable[[AsyncMessage[str]], bool] = lambda message: False,
         growth_max: int | None = None,
+        turn: Turn = PROCESS_TURN,
     ) -> None:
         """Create a prefetcher that has no queues yet. Add queues with `add_queue`.
 
@@ -79,8 +85,10 @@ class Prefetcher:
                 message. If the result is true, the prefetcher releases the message and calls `mark_lost`.
             growth_max: The largest number of messages by which `adapt_limit` may raise the prefetch limit. By default
                 there is no maximum.
+            turn: The turn for suspects, if other processes share it.
         """
         self.name = name or new_worker_name()
+        self.screen = Screen(self._on_checked, turn)
         self._grace_s = return_after_s()
         self._can_stop = can_stop
         self._grace_timers: dict[AsyncQueue[str], asyncio.TimerHandle] = {}
@@ -189,6 +197,7 @@ class Prefetcher:
         await self._cancel_fetching()
         for subscription in [*self._subscriptions.values(), *(each for _, each in self._lingering)]:
             await subscription.stop()
+        self.screen.cancel()
         for timer in self._grace_timers.values():
             timer.cancel()
         for queue in list(self._subscriptions)[:1]:
@@ -221,13 +230,15 @@ class Prefetcher:
         await self.resume(minimum + growth)
 
     def take_next(self) -> AsyncMessage[str] | None:
-        """Take the oldest buffered message that is still leased. Returns None if there is none."""
+        """Take the oldest buffered message that is still leased. Returns None if there is none that may start."""
         while self._fetched:
             try:
                 oldest = next(iter(self._fetched))
             except RuntimeError, StopIteration:
                 # The event loop's thread changed the buffer during this lookup. Try again.
                 continue
+            if oldest in self.screen.pending:
+                break
             if (message := self.take_by_receipt(oldest)) is not None:
                 return message
         return None
@@ -235,11 +246,11 @@ class Prefetcher:
     def take_by_receipt(self, receipt: str) -> AsyncMessage[str] | None:
         """Move a message from the buffer to the unsettled messages, and return the message.
 
-        Returns None if the message is no longer in the buffer. If the message's lease was lost, another consumer may
-        have received the message by now. The message is then dropped, and None is returned.
+        Returns None if the message is no longer in the buffer. If the message was postponed or its lease was lost,
+        another consumer may have received the message by now. The message is then dropped, and None is returned.
         """
         message = self._fetched.pop(receipt, None)
-        if message is None or message.is_lost:
+        if message is None or not message.is_held:
             return None
         self._unsettled[receipt] = message
         return message
@@ -334,10 +345,18 @@ class Prefetcher:
         self._changed.set()
         if self.capacity > 0 and queue in self._queues:
             self._queues.append(self._queues.pop(self._queues.index(queue)))
+            self.screen.check(messages)
             self._fetched |= {message.receipt: message for message in messages}
             self._notify(None)
         else:  # Other queues filled the buffer in the meantime, or the limit was lowered.
             queue.client.start_release(messages)
+
+    def _on_checked(self) -> None:
+        for message in list(self._fetched.values()):
+            if not message.is_held:
+                self._fetched.pop(message.receipt, None)
+        self._changed.set()
+        self._notify(None)
 
     async def _stop_lingering(self) -> None:
         for entry in list(self._lingering):

@@ -11,6 +11,7 @@ from trimaran.client.base_queue import BaseQueue
 from trimaran.client.errors import Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.subscription import Subscription
+from trimaran.client.suspects import Screen
 
 SHORT_WORK_S = 0.05
 SHORT_WORK_STREAK = 16
@@ -38,6 +39,7 @@ class Receiver[T]:
         self._fetched: deque[AsyncMessage[T]] = deque()
         self._acks: set[asyncio.Future[bool | None]] = set()
         self._changed = asyncio.Event()
+        self._screen = Screen(self._changed.set)
         self._error: Exception | None = None
         self._streak = 0
         self._taken_s = 0.0
@@ -62,7 +64,8 @@ class Receiver[T]:
                 log.warning("receiving from %s failed, retrying: %s", self._queue.name, error)
             elif error is not None:
                 raise error
-            self._subscription.set_credit(self._prefetch)
+            if not self._fetched:  # Otherwise the next message is being checked.
+                self._subscription.set_credit(self._prefetch)
             self._changed.clear()
             self._is_waiting = True
             try:
@@ -77,14 +80,17 @@ class Receiver[T]:
         if self._away_timer is not None:
             self._away_timer.cancel()
         await self._subscription.stop()
+        self._screen.cancel()
         await self._queue.client.release(self._fetched)
         if self._acks:
             await asyncio.wait(self._acks)
 
     def _pop(self) -> AsyncMessage[T] | None:
-        """Return the next prefetched message that is still leased."""
+        """Return the next prefetched message that is still leased, unless it is being checked."""
         while self._fetched:
             try:
+                if self._fetched[0].receipt in self._screen.pending:
+                    break
                 message = self._fetched.popleft()
             except IndexError:
                 # `_check_away` has released the last message on another thread.
@@ -112,6 +118,7 @@ class Receiver[T]:
         for message in messages:
             if message.group:
                 message._on_return = self._release_successors
+        self._screen.check(messages)
         self._fetched.extend(messages)
         if self._streak < SHORT_WORK_STREAK:
             self._subscription.set_credit(0)

@@ -6,7 +6,6 @@ import math
 from collections.abc import Sequence
 from contextlib import suppress
 from contextvars import copy_context
-from types import SimpleNamespace
 from typing import Any
 
 from trimaran.client.base_queue import LEASE_S
@@ -16,15 +15,16 @@ from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Duration, milliseconds
 from trimaran.client.pickling import ProcessBound
 from trimaran.client.prefetcher import Prefetcher
+from trimaran.client.suspects import PROCESS_TURN
 from trimaran.tasks.app import App
 from trimaran.tasks.deadlocks import watch_queues
 from trimaran.tasks.execution import Execution
 from trimaran.tasks.queue_setup import set_up_worker_queues, worker_queues
 from trimaran.tasks.running import RunningTask as RunningTask
 from trimaran.tasks.running import current_task as current_task
-from trimaran.tasks.runtime import suspects
 from trimaran.tasks.runtime.hook_calls import call_start_hooks, call_stop_hooks, conclude
 from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S, LocalRunner
+from trimaran.tasks.runtime.suspects import has_ended_process
 from trimaran.tasks.runtime.waiting_steps import WaitingStepsLimit
 from trimaran.tasks.schedules import restore_schedules, sync_schedules
 
@@ -89,7 +89,7 @@ class Worker(ProcessBound):
         """The `queues` argument. If the caller named no queues, the worker consumes the application's queues."""
         self._queues = queues or worker_queues(app)
         self._runner = LocalRunner(app)
-        self._turn: suspects.Turn = SimpleNamespace(value=0.0)
+        self._turn = PROCESS_TURN
         self._running: set[asyncio.Task[None]] = set()
         self._stop = asyncio.Event()
         """Set when the worker takes no more tasks."""
@@ -131,7 +131,7 @@ class Worker(ProcessBound):
         self._loop = asyncio.get_running_loop()
         async with self.app.create_client() as client:
             can_stop = self._runner.cancellable.__contains__
-            self._prefetcher = Prefetcher(self._on_fetched, name=self._name, can_stop=can_stop)
+            self._prefetcher = Prefetcher(self._on_fetched, name=self._name, can_stop=can_stop, turn=self._turn)
             startup = asyncio.create_task(self._start(client))
             stop = asyncio.create_task(self._stop.wait())
             try:
@@ -282,10 +282,9 @@ class Worker(ProcessBound):
         # Let the ack run in the background. Closing the client waits for it.
         message.pending_acks = set()
         try:
-            if message.attempt == 1 or is_suspect:
-                execution = await self._execute(message, is_suspect=is_suspect)
-            else:
-                execution = await self._execute_retry(message)
+            if message.attempt > 1 and not is_suspect:
+                is_suspect = message in self._prefetcher.screen.admitted or await has_ended_process(message)
+            execution = await self._execute(message, is_suspect=is_suspect)
         finally:
             self._busy -= 1
             self._runner.waiting.discard(message)
@@ -300,18 +299,6 @@ class Worker(ProcessBound):
                 await self._adjust_prefetch()
         if execution is not None and execution.error is not None:
             await conclude(self.app, execution, self._runner.threads)
-
-    async def _execute_retry(self, message: AsyncMessage[str]) -> Execution | None:
-        """Run a task that has been attempted before, with precautions if that attempt may have killed its worker."""
-        suspicion = await suspects.suspicion(message)
-        if suspicion != "worker":
-            return await self._execute(message, is_suspect=suspicion is not None)
-        with suspects.take_turn(self._turn) as has_turn:
-            if has_turn:
-                await asyncio.sleep(suspects.START_DELAY_S)
-                return await self._execute(message, is_suspect=True)
-        await suspects.postpone(message)
-        return None
 
     async def _execute(self, message: AsyncMessage[str], *, is_suspect: bool = False) -> Execution | None:
         """Run a task and settle its message. Returns the execution, unless another process concludes it."""

@@ -9,6 +9,7 @@ import { type Lease, Leases } from "./leases.js";
 import { type Message, messageOf } from "./message.js";
 import type { Nodes } from "./nodes.js";
 import { Settler } from "./settler.js";
+import { Screen, endTurn } from "./suspects.js";
 import type { Milliseconds } from "./times.js";
 import { inConsumerSpan, outsideSpans } from "./tracing.js";
 import { abortable, jittered, sleep } from "./waiting.js";
@@ -39,8 +40,8 @@ const QUOTED_NOTE_BYTES_MAX = 127 * 1024;
 export const STOP_TIMEOUT_MS = 25_000;
 const OUTAGE_REPORT_INTERVAL_MS = 30_000;
 /**
- * The timeouts with which a stopping consumer returns its messages to the queue. Each node is tried once. If all nodes
- * fail, the messages return when their leases expire.
+ * The timeouts with which a consumer checks redelivered messages, and returns messages that it has not started. Each
+ * node is tried once. If all nodes fail, the messages return when their leases expire.
  */
 const BRIEFLY = { attemptTimeoutMs: 2000, retryTimeoutMs: 0 };
 
@@ -84,6 +85,7 @@ export class PollingConsumer<T, R> implements Consumer {
   readonly #concurrency: number;
   readonly #leaseMs: number | undefined;
   readonly #settler: Settler;
+  readonly #screen = new Screen((request) => this.#post({ ...request, ...BRIEFLY }));
   /** Ends the polling. */
   readonly #stopping = new AbortController();
   /** Ends all requests. */
@@ -190,7 +192,10 @@ export class PollingConsumer<T, R> implements Consumer {
     const { leaseMs } = leases;
     // A node without an estimate of the cluster's clock omits the field. A retried poll's lease is then extended at once.
     const endsAt = respondedAt + (document.lease_remaining_ms ?? (isRepeat ? (2 * leaseMs) / 3 : leaseMs));
-    const leased = document.messages.map((raw) => ({ raw, lease: leases.add(raw.receipt, endsAt) }));
+    const received = document.messages.map((raw) => ({ raw, lease: leases.add(raw.receipt, endsAt) }));
+    const postponed = await this.#screen.check(document.messages);
+    for (const { lease } of received) if (postponed.has(lease.receipt)) leases.held.delete(lease);
+    const leased = received.filter(({ lease }) => !postponed.has(lease.receipt));
     let turnAt = performance.now();
     for (const [position, { raw, lease }] of leased.entries()) {
       // Let the previous handler run until it waits for I/O or a timer. Use `nextTick`, which stays in the current
@@ -200,12 +205,14 @@ export class PollingConsumer<T, R> implements Consumer {
       if (position && performance.now() - turnAt > TURN_MS) {
         await leases.catchUp();
         turnAt = performance.now();
-        if (this.#stopping.signal.aborted) {
-          const unstarted = leased.slice(position).map((each) => each.raw.receipt);
-          return this.#settler.release(unstarted, BRIEFLY);
-        }
+      }
+      if (this.#stopping.signal.aborted) {
+        const unstarted = leased.slice(position).map((each) => each.raw.receipt);
+        unstarted.forEach(endTurn);
+        return this.#settler.release(unstarted, BRIEFLY);
       }
       const finish = () => {
+        endTurn(raw.receipt);
         leases.held.delete(lease);
         this.#tasks.delete(lease);
         this.#wake?.();
