@@ -605,6 +605,31 @@ test("a nack is repeated without its traceback if a proxy refuses that", async (
   assert.deepEqual(nacks(), [true, false]);
 });
 
+test("messages whose leases expired twice run one at a time, beside those that only failed", async (context) => {
+  const { client, queue, get } = await open<string>(context, { attempts_max: 5 });
+  const post = <D>(route: string, body: object) => client.request<D>("POST", `/v1/queues/${queue.name}/${route}`, body);
+  for (const body of ["suspect", "suspect", "suspect", "failed", "failed"]) await queue.send(body);
+  for (let round = 0; round < 2; round++) {
+    const { messages } = await post<{ messages: { receipt: string }[] }>("receive", { max: 5 });
+    const receipts = messages.map(({ receipt }) => receipt);
+    await post("extend", { receipts: receipts.slice(0, 3), lease_ms: 0 });
+    await post("nack", { receipts: receipts.slice(3), delay_ms: 0, reason: "failed" });
+    await until(async () => (await get<{ ready: number }>("")).ready === 5);
+  }
+  const started: string[] = [];
+  const { promise, resolve } = Promise.withResolvers<undefined>();
+  const handle = ({ body, attempt }: Message<string>) => {
+    started.push(`${body} ${attempt}`);
+    return promise;
+  };
+  queue.consume(handle, { concurrency: 10, onError: assert.ifError });
+  await until(() => started.length >= 3);
+  assert.deepEqual(started, ["suspect 3", "failed 3", "failed 3"]);
+  resolve(undefined);
+  await until(() => started.length === 5);
+  assert.deepEqual(started.slice(3), ["suspect 3", "suspect 3"]);
+});
+
 test("a single-active queue asks for the option name", async (context) => {
   const { queue } = await open(context, { single_active: true });
   await queue.send("x");
