@@ -610,9 +610,8 @@ test("messages whose leases expired twice run one at a time, beside those that o
   const post = <D>(route: string, body: object) => client.request<D>("POST", `/v1/queues/${queue.name}/${route}`, body);
   for (const body of ["suspect", "suspect", "suspect", "failed", "failed"]) await queue.send(body);
   for (let round = 0; round < 2; round++) {
-    const { messages } = await post<{ messages: { receipt: string }[] }>("receive", { max: 5 });
+    const { messages } = await post<{ messages: { receipt: string }[] }>("receive", { max: 5, lease_ms: 1000 });
     const receipts = messages.map(({ receipt }) => receipt);
-    await post("extend", { receipts: receipts.slice(0, 3), lease_ms: 0 });
     await post("nack", { receipts: receipts.slice(3), delay_ms: 0, reason: "failed" });
     await until(async () => (await get<{ ready: number }>("")).ready === 5);
   }
