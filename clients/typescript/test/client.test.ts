@@ -610,9 +610,9 @@ test("messages whose leases expired twice run one at a time, beside those that o
   const post = <D>(route: string, body: object) => client.request<D>("POST", `/v1/queues/${queue.name}/${route}`, body);
   for (const body of ["suspect", "suspect", "suspect", "failed", "failed"]) await queue.send(body);
   for (let round = 0; round < 2; round++) {
-    const { messages } = await post<{ messages: { receipt: string }[] }>("receive", { max: 5, lease_ms: 1000 });
-    const receipts = messages.map(({ receipt }) => receipt);
-    await post("nack", { receipts: receipts.slice(3), delay_ms: 0, reason: "failed" });
+    const { messages } = await post<{ messages: Message["raw"][] }>("receive", { max: 5, lease_ms: 1000 });
+    const receipts = messages.filter(({ body }) => body === "failed").map(({ receipt }) => receipt);
+    await post("nack", { receipts, delay_ms: 0, reason: "failed" });
     await until(async () => (await get<{ ready: number }>("")).ready === 5);
   }
   const started: string[] = [];
@@ -623,7 +623,7 @@ test("messages whose leases expired twice run one at a time, beside those that o
   };
   queue.consume(handle, { concurrency: 10, onError: assert.ifError });
   await until(() => started.length >= 3);
-  assert.deepEqual(started, ["suspect 3", "failed 3", "failed 3"]);
+  assert.deepEqual(started.toSorted(), ["failed 3", "failed 3", "suspect 3"]);
   resolve(undefined);
   await until(() => started.length === 5);
   assert.deepEqual(started.slice(3), ["suspect 3", "suspect 3"]);
