@@ -35,6 +35,7 @@ from trimaran.client.client import AsyncClient
 from trimaran.client.declarations import LOGGED
 from trimaran.client.errors import APIError, RetryLater, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
+from trimaran.client.suspects import Turn
 from trimaran.client.transport import program_keys
 from trimaran.outbox.relay import Relay
 from trimaran.outbox.watcher import Watcher
@@ -51,7 +52,6 @@ from trimaran.tasks.middleware import Call
 from trimaran.tasks.runtime.hook_calls import StartHookFailed, conclude
 from trimaran.tasks.runtime.reporting import log_attempt, metric_name
 from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S, LocalRunner
-from trimaran.tasks.runtime.suspects import Turn
 from trimaran.tasks.worker import Worker
 
 HEARTBEAT_S = 0.25
