@@ -150,6 +150,14 @@ async def test_publish_rejected_by_a_queue_names_it_and_delivers_nothing(node: G
     assert await bodies(node, "all") == ["1"]
 
 
+async def test_publish_refuses_a_body_that_no_queue_accepts_even_if_nothing_matches(node: Gateway) -> None:
+    await ask(node, "PUT", "/v1/topics/t", {})
+    largest = {"body": "x" * 1024 * 1024}
+    assert (await publish(node, largest)).status == 201
+    refused = await publish(node, {"body": ""}, {"body": largest["body"] + "x"})
+    assert (refused.status, refused["field"], refused["limit"]) == (413, "$.messages[1].body", 1024 * 1024)
+
+
 async def test_publish_limits(node: Gateway) -> None:
     await prepare(node)
     with patch.object(publishing, "PUBLISH_COPIES_MAX", 1):

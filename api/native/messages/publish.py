@@ -37,15 +37,18 @@ from trimaran.storage.block import encode_block
 from trimaran.storage.filters.patterns import PatternError, split_routing_key
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.publish import Publish, Published, originals_of
-from trimaran.storage.operations.refusals import MATCHING_TOO_LONG, Refused
+from trimaran.storage.operations.refusals import BODY_TOO_LARGE, MATCHING_TOO_LONG, Refused
 from trimaran.storage.operations.topics import DryRunVerdicts, GetRoutes, PreviewPublish, Sample
 from trimaran.storage.options import Run
 from trimaran.storage.records import Routed
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.roles import TOPICS
+from trimaran.storage.settings import LIMITS
 
 DRY_RUN_MESSAGES_MAX = 10
 """Maximum number of messages in a dry run. The response explains every pair of message and subscription."""
+
+_BODY_BYTES_MAX = LIMITS["body_bytes_max"][1]
 
 
 class PublicationIn(MessageIn):
@@ -164,13 +167,21 @@ def _encode(
     batch, place = _publications(params)
     if place == "$" and not has_options(params):  # the common case
         key = params.routing_key and _routing_key(params.routing_key, "$.routing_key")
-        return place, [key], [encode_message(params, place, key, trace)], []
+        return place, [key], _within_limit([encode_message(params, place, key, trace)], place), []
     places = [place.format(position=position) for position in range(len(batch))]
     keys = [_routing_key(each.routing_key, f"{at}.routing_key") for each, at in zip(batch, places, strict=True)]
     encoded = [encode_message(message, at, key, trace) for message, at, key in zip(batch, places, keys, strict=True)]
     runs = read_runs(batch, places)
     check_distinct(zip(keys, batch, strict=True), "$.messages")
-    return place, keys, encoded, runs
+    return place, keys, _within_limit(encoded, place), runs
+
+
+def _within_limit(encoded: list[tuple[bytes, bytes]], place: str) -> list[tuple[bytes, bytes]]:
+    """Return the messages, or raise `Problem` for a body that no queue accepts. No subscription may match it."""
+    for position, (body, _) in enumerate(encoded):
+        if len(body) > _BODY_BYTES_MAX:
+            raise refused(Refused(BODY_TOO_LARGE, _BODY_BYTES_MAX, position), place)
+    return encoded
 
 
 def parse_publish(body: bytes, form: str) -> PublishIn | PackedPublishIn:
