@@ -43,6 +43,8 @@ class DataReplicas:
         self._wanted: list[Child] = []
         self._retired: list[str] = []
         self._layout = Layout()
+        self._successors: dict[int, set[str]] = {}
+        """For each shard that is moving away from this node, the replica that the move adds."""
 
     def wanted(self) -> list[Child]:
         """Return a process for each replica that the layout places on this node."""
@@ -57,6 +59,8 @@ class DataReplicas:
             if node in layout.nodes:
                 self._file_id = (found.st_ino, found.st_mtime_ns)
                 self._layout = layout
+                if (change := layout.shard_map.change) is not None and change.task.leaving == node:
+                    self._successors[change.task.shard] = set(change.added)
                 self._create_directories()
                 self._wanted = [self._child(name) for name in layout.replicas_on(node) if self._may_start(name)]
                 self._retired = [name for name in stored_replicas(self._data, node) if layout.is_retired(name)]
@@ -119,8 +123,9 @@ class DataReplicas:
                 remedy="check that all queues are served and complete, and only then move the directory away",
             )
             return
+        is_replaced = not self._successors.pop(shard_of(name), set()).isdisjoint(self._layout.shard_map.replicas)
         try:
-            if may_have_lost_writes(self._layout, name, self._recorded(name)):
+            if may_have_lost_writes(self._layout, name, self._recorded(name), is_replaced=is_replaced):
                 kept_as = await asyncio.to_thread(set_aside, directory)
                 _log.warning("keeping a dropped replica that may have lost writes", directory=str(kept_as))
             else:

@@ -125,7 +125,7 @@ def with_shard(*names: str, founding: Founding | None = FOUNDING) -> ShardMap:
 
 OTHER_SPLIT = Founding(2, 1, 1, {}, {"n2.1.2": "b:7801"})
 WITHOUT_N2 = Membership(CLUSTER, {NAME: "a:7801"}, {}, ("n2.1.1",))
-WITH_N3 = Membership(CLUSTER, {NAME: "a:7801", "n3.1.2": "c:7801"}, {}, ("n2.1.1",))
+WITH_N3 = Membership(CLUSTER, {NAME: "a:7801", "n3.1.2": "c:7801", "n4.1.3": "d:7801"}, {}, ("n2.1.1",))
 WITHOUT_ITSELF = Membership(CLUSTER, {"n2.1.1": "b:7801"}, {}, (NAME,))
 THREE = Membership(CLUSTER, FOUNDERS | {"n3.1.2": "c:7801"})
 
@@ -133,11 +133,11 @@ THREE = Membership(CLUSTER, FOUNDERS | {"n3.1.2": "c:7801"})
 @pytest.mark.parametrize(
     ("shard_map", "recorded", "cause"),
     [
-        pytest.param(with_shard("n2.1.1", "n3.1.2"), OWN, None, id="moved away"),
-        pytest.param(with_shard("n3.1.2"), WITH_N3, None, id="moved after another"),
+        pytest.param(with_shard("n2.1.1", "n3.1.2"), THREE, None, id="moved away"),
+        pytest.param(with_shard("n3.1.2", "n4.1.3"), WITH_N3, None, id="moved after another"),
         pytest.param(with_shard("n2.1.1", "n3.1.2", "n4.1.3"), THREE, None, id="replaced while the node was down"),
         pytest.param(with_shard("n4.1.3"), WITHOUT_ITSELF, None, id="has learned of its removal"),
-        pytest.param(with_shard("n2.1.1", founding=None), OWN, None, id="moved away after a restore"),
+        pytest.param(with_shard("n2.1.1", "n3.1.2", founding=None), THREE, None, id="moved away after a restore"),
         pytest.param(tasks.finished(CANCELLED), PARENT, None, id="cancelled copy"),
         pytest.param(tasks.finished(CANCELLED), OWN, "has no shard 1", id="decision lost"),
         pytest.param(with_shard("n2.1.2", founding=OTHER_SPLIT), OWN, "another split", id="shard number reused"),
@@ -155,17 +155,37 @@ async def test_retired_replica_is_deleted_only_if_the_map_has_the_same_shard(
         for _ in range(2):
             assert replicas.wanted() == []
             await replicas.clean_up(())
-    assert directory.exists() == (cause is not None)
+    assert (directory.exists(), set_aside_notices(tmp_path, "n1")) == (cause is not None, [])
     assert [cause in line["cause"] for line in logs if line["log_level"] == "error"] == ([True] if cause else [])
 
 
-async def test_replica_that_a_forced_recovery_has_dropped_is_set_aside_and_reported(config, tmp_path):
+@pytest.mark.parametrize("is_finished", [True, False], ids=["finished", "cancelled by a recovery"])
+async def test_replica_of_two_that_is_moving_away_is_deleted_only_if_its_move_has_finished(
+    config, tmp_path, is_finished
+):
     replicas, directory = DataReplicas(tmp_path, config), directory_of(tmp_path, NAME)
-    write_members(directory, THREE)
+    write_members(directory, OWN)
+    planned = replace(with_shard(NAME, "n2.1.1"), planned=(Task("move", 1, nodes=("n3",), leaving="n1"),))
+    moving = tasks.begun(planned, {"n3.1.10": 7801})
+    recovered = replace(with_shard("n2.1.1"), changes=11)
+    for shard_map in (moving, tasks.finished(tasks.decided(moving)) if is_finished else recovered):
+        place(tmp_path, shard_map)
+        replicas.wanted()
+    await replicas.clean_up(())
+    assert (directory.exists(), bool(set_aside_notices(tmp_path, "n1"))) == (False, not is_finished)
+
+
+LEARNER = Membership(CLUSTER, {"n2.1.1": "b:7801", "n3.1.2": "c:7801", "n4.1.3": "d:7801"}, {NAME: "a:7801"})
+
+
+@pytest.mark.parametrize("recorded", [THREE, OWN, LEARNER], ids=["of three", "of two", "a learner"])
+async def test_replica_that_a_forced_recovery_has_dropped_is_set_aside_and_reported(config, tmp_path, recorded):
+    replicas, directory = DataReplicas(tmp_path, config), directory_of(tmp_path, NAME)
+    write_members(directory, recorded)
     (directory / STORE).mkdir(exist_ok=True)
     (directory / STORE / "last copy").write_text("a lost write")
     assert set_aside_notices(tmp_path, "n1") == []
-    place(tmp_path, with_shard("n3.1.2"))
+    place(tmp_path, with_shard("n2.1.1"))
     assert replicas.wanted() == []
     await replicas.clean_up(())
     assert not directory.exists()
