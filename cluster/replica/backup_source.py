@@ -2,6 +2,9 @@
 
 A backup must never stop the cluster. Its reads are therefore paced, and the log is retained for it only up to
 `Tuning.backup_log_bytes`, and not at all while disk space is low. A backup that loses its place takes a new snapshot.
+
+A backup's place outlasts its connection by `RETURN_S`. It outlasts a restart in the same way: the store records whether
+any log was retained, and a replica that starts with that mark keeps its whole log for that time.
 """
 
 from collections.abc import Callable
@@ -32,6 +35,12 @@ from trimaran.storage.placement import find_ownership, read_shard_map
 
 ENTRY_OVERHEAD_BYTES = 1024
 """Added to the size of each entry, because a small entry occupies more of the log and of a tick than its payload."""
+
+RETURN_S = 60.0
+"""How long the log is retained for a backup that is not connected."""
+
+_RETAINS_META = "backup"
+"""Meta key whose value is non-empty while log is retained for a backup."""
 
 
 def refusal_of(node: str, request: BackupRequest) -> BackupResponse:
@@ -83,6 +92,9 @@ class BackupSource:
         self._readers: dict[object, _Reader] = {}
         self._numbers = count()
         self._limit = SizeLimit(tuning.backup_log_bytes, ENTRY_OVERHEAD_BYTES)
+        self._is_marked = bool(store.meta(_RETAINS_META))
+        self._absent = [(engine.journal.first_index - 1, monotonic() + RETURN_S)] if self._is_marked else []
+        """For each backup that may return, the index after which it needs the log, and until when it may."""
 
     @property
     def next_s(self) -> float:
@@ -111,17 +123,31 @@ class BackupSource:
         self._sender.on_request(reader.name, request.request, self._monotonic())
 
     def forget(self, connection: object) -> None:
-        """Release everything that was held for a connection."""
+        """Release what was held for a connection. The log is released later."""
         if (reader := self._readers.pop(connection, None)) is not None:
             self._sender.forget(reader.name)
             self.holds.forget(reader.name)
+            if reader.keep_after is not None:
+                self._absent.append((reader.keep_after, self._monotonic() + RETURN_S))
+
+    def _places(self) -> list[int]:
+        """Return the indexes after which backups need the log, and forget those that have not returned in time."""
+        self._absent = [(index, until_s) for index, until_s in self._absent if until_s > self._monotonic()]
+        present = [reader.keep_after for reader in self._readers.values() if reader.keep_after is not None]
+        return present + [index for index, _ in self._absent]
+
+    def update_mark(self) -> None:
+        """Record in the store whether any backup needs the log. Requires a transaction."""
+        if (self._readers or self._absent or self._is_marked) and bool(self._places()) != self._is_marked:
+            self._is_marked = not self._is_marked
+            self._store.set_meta(_RETAINS_META, b"1" if self._is_marked else b"")
 
     def floors(self, *, is_low_on_space: bool) -> list[int]:
         """Return the indexes from which the log is retained for backups."""
-        if not self._readers or is_low_on_space:
+        if not (self._readers or self._absent) or is_low_on_space:
             self._limit.reset()
             return []
-        wanted = [reader.keep_after + 1 for reader in self._readers.values() if reader.keep_after is not None]
+        wanted = [index + 1 for index in self._places()]
         oldest = self._limit.oldest_index(self._engine.journal.last_index, self._engine.journal.appended_bytes)
         return [max(index, oldest) for index in wanted + self._sender.floors]
 
@@ -178,12 +204,14 @@ class BackupSource:
         return BackupLogResponse(request.number, engine.name, entries, *status, calendar, is_required, downtime_ms)
 
     def _continues(self, request: BackupLogRequest) -> bool:
-        """Whether the applied log continues the backup's. After a rollback of the disks it is shorter, or differs.
+        """Whether the log continues the backup's. After a rollback of the disks it is shorter, or differs.
 
-        Terms repeat after a rollback, but the entries that were written again are later than the backup.
+        Terms repeat after a rollback, but the entries that were written again are later than the backup. After a
+        restart, the replica may not have applied the backup's last entry again yet.
         """
         engine = self._engine
-        if not engine.journal.first_index - 1 <= request.after <= engine.log.applied_index:
+        last_index = engine.log.applied_index if request.expected is None else engine.journal.last_index
+        if not engine.journal.first_index - 1 <= request.after <= last_index:
             return False
         if request.expected is None or request.after < engine.journal.first_index:
             return True

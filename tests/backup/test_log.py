@@ -9,7 +9,8 @@ from tests.backup.harness import BackedUpCluster, RestoredCluster, open_restored
 from trimaran.cluster.backup import shard_reader, writer
 from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError, StoppedError
 from trimaran.cluster.backup.writer import BackupPlan
-from trimaran.cluster.network.wire import BackupSnapshotRequest
+from trimaran.cluster.network.wire import BackupLogRequest, BackupSnapshotRequest
+from trimaran.cluster.replica.backup_source import RETURN_S
 from trimaran.storage.block import encode_block
 from trimaran.storage.levels import read_level
 from trimaran.storage.operations.levels import RaiseLevel
@@ -160,9 +161,59 @@ def test_log_retention_ends_at(single, cause):
     single.produce("q")
     single.checkpoint()
     assert replica.engine.journal.first_index <= replica.engine.journal.last_index
-    single.fill("a") if cause == "low disk space" else replica.requests.forget_gateway("backup")
+    if cause == "low disk space":
+        single.fill("a")
+    else:
+        replica.requests.forget_gateway("backup")
+        single.now_s += RETURN_S
     single.checkpoint()
     assert replica.engine.journal.first_index > replica.engine.journal.last_index
+
+
+def restart(cluster):
+    cluster.stop("a")
+    cluster.serve()
+
+
+@pytest.mark.parametrize("is_disconnected", [False, True], ids=["at once", "after a disconnect"])
+def test_follow_continues_after_a_restart(single, tmp_path, is_disconnected):
+    process = single.writer(FOLLOW)
+    first = process.snapshot()
+    sent = single.produce("q", 2)
+    if is_disconnected:
+        single.replicas["a"].requests.forget_gateway("backup")
+    single.checkpoint()
+    restart(single)
+    sent += single.produce("q", 2)
+    single.checkpoint()
+    assert follow(single, process)
+    assert newest(single).base == first.number
+    assert restored_bodies(tmp_path, single.catalog, newest(single)) == sent
+
+
+def test_follow_waits_for_a_replica_that_applies_its_log_again(single):
+    process = single.writer(FOLLOW)
+    process.snapshot()
+    single.produce("q", 2)
+    assert follow(single, process)
+    point, responses = newest(single), []
+    replica, part = single.replicas["a"], point.part(0)
+    replica.engine.log.applied_index -= 1
+    request = BackupLogRequest(1, part.index, 100, part.index, (part.term, point.at_ms))
+    replica.parts.backups.on_request("another", request, responses.append)
+    replica.parts.backups.step(is_damaged=False)
+    assert [response.entries for response in responses] == [[]]
+
+
+def test_log_retention_for_a_backup_that_has_gone_ends_and_does_not_return_with_a_restart(single):
+    single.writer(FOLLOW).snapshot()
+    for absent_s in (RETURN_S, 0):
+        restart(single)
+        single.produce("q")
+        single.now_s += absent_s
+        single.checkpoint()
+        journal = single.replicas["a"].engine.journal
+        assert journal.first_index > journal.last_index
 
 
 @pytest.mark.slow
