@@ -25,6 +25,7 @@ LAST_BACKUP_KEY = b"Vb"
 RESTORE_KEY = b"Vr"
 CALENDAR_KEY = b"Vc"
 KEY_RECORD = b"Vk"
+DIGEST_SECRETS = b"Vy"
 PLACEMENT_KEY = b"Vp"
 SHARD_MAP_KEY = b"Vm"
 QUOTAS_VERSION_KEY = b"Vq"
@@ -396,9 +397,24 @@ def gone_key(number: int, gone_ms: int, chunk_id: int) -> bytes:
     return b"Y" + _NUMBER_RANK_CHUNK.pack(number, gone_ms, chunk_id)
 
 
+def bare_gone_prefix(number: int) -> bytes:
+    """Prefix of the part of that index that lists histories without notes. No time begins with its last byte."""
+    return gone_prefix(number) + b"\xff"
+
+
+def bare_gone_key(number: int, gone_ms: int, chunk_id: int) -> bytes:
+    """Like `gone_key`, for a history without notes."""
+    return bare_gone_prefix(number) + _RANK_CHUNK.pack(gone_ms, chunk_id)
+
+
+def bare_histories_key(number: int) -> bytes:
+    """Key of the length of a queue's list of histories without notes."""
+    return b"Y" + _U32.pack(number) + b"\xfe"
+
+
 def read_gone(key: bytes) -> tuple[int, int]:
     """Parse a `gone_key` into the removal time and the chunk id."""
-    _, gone_ms, chunk_id = _NUMBER_RANK_CHUNK.unpack_from(key, 1)
+    gone_ms, chunk_id = _RANK_CHUNK.unpack(key[-_RANK_CHUNK.size :])
     return gone_ms, chunk_id
 
 

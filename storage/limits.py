@@ -282,9 +282,13 @@ HISTORY_MS = 24 * 60 * 60 * 1000
 """How long the history of messages that ended without an ack is kept: long enough to investigate on the next day."""
 
 HISTORIES_MAX = 100_000
-"""Maximum histories of removed chunks in one queue, about 20 MB on disk. Beyond it, the oldest are deleted early. It
-does not apply to a queue with `history_ms`, which keeps all of them for that time.
-"""
+"""Below level 14, the maximum histories of removed chunks in a queue without `history_ms`."""
+
+HISTORY_BYTES = 200
+"""What the history of a removed chunk counts towards `NOTES_BYTES_MAX`: its usual size on disk, with its index."""
+
+BARE_HISTORIES_KEPT = 100_000
+"""When a queue's space for notes is full, only this many histories without notes may stay at the expense of notes."""
 
 NOTE_BYTES_MAX = 64 * 1024
 """Maximum size of a consumer's note on a message. Notes are stored in records, not in the log. A larger result should
@@ -292,8 +296,8 @@ be stored elsewhere, with its location in the note.
 """
 
 NOTES_BYTES_MAX = 256 * 1024 * 1024
-"""Maximum total size of a queue's notes. Beyond it, the oldest notes of removed messages are deleted early. If there
-are none, new notes are discarded, so that acks still succeed.
+"""Maximum total size of a queue's notes and histories. Beyond it, those of removed messages are deleted early. If the
+notes of present messages fill it, new notes are discarded, so that acks still succeed.
 """
 
 TRACEBACK_BYTES_MAX = 16 * 1024

@@ -6,13 +6,23 @@ without a recorded event is known to have been acked. With `history_ms`, all eve
 
 Consumer notes are kept as long as the history of their chunk, and create one if necessary (`storage.work.notes`).
 
-Histories are bounded. The oldest events beyond `EVENTS_MAX` in a chunk are dropped, and so are the oldest histories
-beyond `HISTORIES_MAX` of removed chunks. Both losses are recorded, so queries never infer an ack from missing data.
+Histories are bounded. The oldest events beyond `EVENTS_MAX` in a chunk are dropped. So are the oldest histories of
+removed chunks, once they and the notes exceed `NOTES_BYTES_MAX`. *Bare* histories, which have no notes, are listed
+separately and go first, so that a flood of expiries cannot displace results. Queries never infer an ack from missing
+data, because both kinds of loss are recorded.
 """
 
 from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
-from trimaran.storage.limits import EVENTS_MAX, HISTORIES_MAX, HISTORY_MS, NOTES_BYTES_MAX
+from trimaran.storage.levels import HISTORY_SPACE_LEVEL
+from trimaran.storage.limits import (
+    BARE_HISTORIES_KEPT,
+    EVENTS_MAX,
+    HISTORIES_MAX,
+    HISTORY_BYTES,
+    HISTORY_MS,
+    NOTES_BYTES_MAX,
+)
 from trimaran.storage.records import Event, History, Note, NoteWithSender, Queue, Segment
 from trimaran.storage.work import notes, tracebacks
 from trimaran.storage.work.interfaces import ChunkHandle, Work
@@ -86,10 +96,10 @@ def store_notes(chunk: ChunkHandle, segment: Segment, texts: dict[int, str], *, 
     sender = chunk.record.sender
     for message_id in left:
         while queue.notes_bytes >= NOTES_BYTES_MAX and work.forgets_left > 0:
-            oldest = work.state.first(keys.gone_prefix(queue.number))
+            oldest = _oldest(work, queue, is_bare=False)
             if oldest is None:
                 break
-            _forget(work, queue, oldest[0])
+            _forget(work, queue, oldest)
             work.forgets_left -= 1
         if queue.notes_bytes < NOTES_BYTES_MAX:
             text = texts[message_id]
@@ -158,19 +168,66 @@ def chunk_gone(work: Work, queue: Queue, chunk_id: int) -> None:
     tracebacks.take(work.state, queue.number, chunk_id, history.count)
     keeps_all = queue.settings.history_ms > 0
     has_ended = any(event.what in FINAL_EVENTS for event in history.events)
-    if not (keeps_all or has_ended or notes.exist(work, queue, chunk_id, history.count)):
+    has_notes = notes.exist(work, queue, chunk_id, history.count)
+    if not (keeps_all or has_ended or has_notes):
         delete(work, key)
         return
-    work.state.put(keys.gone_key(queue.number, work.now_ms, chunk_id), PRESENT)
+    counts_bytes = work.level >= HISTORY_SPACE_LEVEL
+    is_bare = counts_bytes and not has_notes
+    work.state.put((keys.bare_gone_key if is_bare else keys.gone_key)(queue.number, work.now_ms, chunk_id), PRESENT)
+    if is_bare:
+        _count_bare(work, queue, 1)
     if history.key:
         work.state.put(keys.gone_key_prefix(queue.number, history.key) + keys.u64(chunk_id), PRESENT)
     queue.histories += 1
     if not queue.history_due_ms:
         _set_timer(work, queue, work.now_ms)
-    if not keeps_all and queue.histories > HISTORIES_MAX:
-        oldest = work.state.first(keys.gone_prefix(queue.number))
-        assert oldest is not None, "the count implies that a record exists"
-        _forget(work, queue, oldest[0])
+    if keeps_all:
+        return
+    if counts_bytes:
+        _make_room(work, queue)
+    elif queue.histories > HISTORIES_MAX:
+        _forget_one(work, queue)
+
+
+def _make_room(work: Work, queue: Queue) -> None:
+    """Delete histories until the queue is within its space, or the entry's budget is spent.
+
+    The first deletion is free, because one entry may add more histories than the budget has.
+    """
+    cost = 0
+    while queue.histories and queue.notes_bytes + queue.histories * HISTORY_BYTES > NOTES_BYTES_MAX:
+        if cost > work.forgets_left:
+            break
+        work.forgets_left -= cost
+        _forget_one(work, queue)
+        cost = 1
+
+
+def _forget_one(work: Work, queue: Queue) -> None:
+    """Delete the oldest bare history if there are many of them or no others, and otherwise the oldest other one."""
+    bare = _bare_count(work, queue)
+    oldest = _oldest(work, queue, is_bare=bare > BARE_HISTORIES_KEPT or bare == queue.histories)
+    assert oldest is not None, "the count implies that a record exists"
+    _forget(work, queue, oldest)
+
+
+def _oldest(work: Work, queue: Queue, *, is_bare: bool) -> bytes | None:
+    # In the other keys, the prefix is followed by a time, whose first byte is 0.
+    found = work.state.first(keys.bare_gone_prefix(queue.number) if is_bare else keys.gone_prefix(queue.number) + b"\0")
+    return None if found is None else found[0]
+
+
+def _bare_count(work: Work, queue: Queue) -> int:
+    return int.from_bytes(work.state.get(keys.bare_histories_key(queue.number)) or b"")
+
+
+def _count_bare(work: Work, queue: Queue, change: int) -> None:
+    key = keys.bare_histories_key(queue.number)
+    if count := _bare_count(work, queue) + change:
+        work.state.put(key, keys.u64(count))
+    else:
+        work.state.delete(key)
 
 
 def due(work: Work, number: int, steps_max: int) -> int:
@@ -179,12 +236,13 @@ def due(work: Work, number: int, steps_max: int) -> int:
     if queue is None:
         return 0
     queue.history_due_ms = steps = 0
-    while (oldest := work.state.first(keys.gone_prefix(number))) is not None:
-        gone_ms, _ = keys.read_gone(oldest[0])
+    while heads := [head for is_bare in (False, True) if (head := _oldest(work, queue, is_bare=is_bare))]:
+        oldest = min(heads, key=keys.read_gone)
+        gone_ms, _ = keys.read_gone(oldest)
         if steps >= steps_max or gone_ms + kept_ms(queue) > work.now_ms:
             _set_timer(work, queue, gone_ms)
             break
-        steps += _forget(work, queue, oldest[0])
+        steps += _forget(work, queue, oldest)
     return steps
 
 
@@ -211,4 +269,6 @@ def _forget(work: Work, queue: Queue, gone_key: bytes) -> int:
     delete(work, key)
     work.state.delete(gone_key)
     queue.histories -= 1
+    if gone_key.startswith(keys.bare_gone_prefix(queue.number)):
+        _count_bare(work, queue, -1)
     return 1 + notes.forget(work, queue, chunk_id, history.count)

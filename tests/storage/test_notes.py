@@ -5,19 +5,32 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.storage.model.comparison import HISTORIES_MAX, HISTORY_MS, ModelComparison
+from tests.storage.model.comparison import HISTORY_MS, ModelComparison
+from tests.storage.model.invariants import check_records
 from tests.storage.test_machine import Shard, claim
 from tests.storage.test_rules_model import AllRules, sending
+from trimaran.storage import limits
+from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.limits import HISTORY_BYTES
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.entry import encode_item
-from trimaran.storage.operations.messages import AwaitCompletion, CancelMessage, ChangeMessage, MessageStatus
+from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.messages import (
+    AwaitCompletion,
+    CancelMessage,
+    ChangeMessage,
+    GetHistory,
+    MessageStatus,
+)
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.options import Options
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.settings import QueueSettings
+from trimaran.storage.work import history
 
 
 @pytest.fixture
@@ -63,18 +76,92 @@ def test_note_is_kept_as_long_as_the_history(life: ModelComparison) -> None:
     assert [reported(life, number) for number in (1, 2, 3)] == [("forgotten", None)] * 3
 
 
-def test_notes_are_deleted_with_the_oldest_histories_beyond_the_limit(life: ModelComparison) -> None:
-    for _ in range(HISTORIES_MAX + 1):
-        send(life)
-    life.add(1, Ack("a", [Claim(receive(life), 1, HISTORIES_MAX + 1)], notes={1: "first", 2: "second"}))
-    for number in (3, 4):
-        assert reported(life, number) == ("acked", None), "what is said without a note costs no history"
-    for _ in range(HISTORIES_MAX - 1):
-        send(life)
-        number = life.model.queues["a"].next_id - 1
-        life.add(1, Ack("a", [Claim(receive(life), number, 1)], notes={number: "later"}))
-    assert reported(life, 1)[1] is None
-    assert reported(life, 2) == ("acked", "second")
+RESULT_BYTES = HISTORY_BYTES + 10
+"""What a finished job with a one-letter result counts, at most."""
+
+
+@pytest.fixture
+def room_for_ten() -> Iterator[None]:
+    with patch.multiple(history, NOTES_BYTES_MAX=10 * RESULT_BYTES + 99, HISTORIES_MAX=3, BARE_HISTORIES_KEPT=2):
+        yield
+
+
+def jobs(level: int = LEVEL_MAX, **settings: int) -> Shard:
+    shard = Shard(level)
+    shard.do(PutQueue("q", QueueSettings(**settings)))
+    return shard
+
+
+def finish(shard: Shard, count: int, note: str | None = "r") -> range:
+    """Send messages one by one, and ack them in one entry. Without a note, cancel them instead."""
+    first, *_ = [shard.send("x").message_id for _ in range(count)]
+    ids = range(first, first + count)
+    if note is None:
+        shard.entry(*(encode_item(0, 0, CancelMessage("q", each)) for each in ids))
+    else:
+        shard.receive(count)
+        shard.do(Ack("q", [claim(first, count)], notes=dict.fromkeys(ids, note)))
+    check_records(shard.store)
+    return ids
+
+
+def remembered(shard: Shard, ids: range) -> list[int]:
+    return [each for each in ids if not isinstance(answer(shard.store, GetHistory("q", each))[0], Refused)]
+
+
+@pytest.mark.usefixtures("room_for_ten")
+def test_results_are_limited_by_their_space_and_at_level_13_by_their_number() -> None:
+    shard = jobs(13)
+    assert remembered(shard, finish(shard, 5)) == [3, 4, 5]
+    shard.do(RaiseLevel(LEVEL_MAX))
+    finish(shard, 7)
+    assert remembered(shard, range(1, 13)) == list(range(3, 13))
+    finish(shard, 2)
+    assert remembered(shard, range(1, 15)) == list(range(5, 15))
+    finish(shard, 1, "r" * 3 * RESULT_BYTES)
+    assert remembered(shard, range(1, 16)) == list(range(9, 16))
+
+
+@pytest.mark.usefixtures("room_for_ten")
+def test_results_outlast_a_flood_of_cancellations_and_leave_room_for_the_newest() -> None:
+    shard = jobs()
+    results = finish(shard, 4)
+    cancelled = finish(shard, 30, None)
+    assert (remembered(shard, results), remembered(shard, cancelled)) == (list(results), list(cancelled[-6:]))
+    finish(shard, 4)
+    assert remembered(shard, results) == list(results)
+    finish(shard, 20)
+    assert remembered(shard, cancelled) == list(cancelled[-2:])
+
+
+def test_histories_with_and_without_notes_each_last_their_day() -> None:
+    shard = jobs()
+    for note in (None, "r", None):
+        finish(shard, 1, note)
+        shard.after(1000)
+    shard.after(limits.HISTORY_MS - 3001)
+    for expected in ([1, 2, 3], [2, 3], [3], []):
+        assert remembered(shard, range(1, 4)) == expected
+        shard.after(1000)
+    assert not list(shard.store.scan(b"Y"))
+
+
+@pytest.mark.usefixtures("room_for_ten")
+def test_history_setting_keeps_every_history_and_its_removal_discards_no_new_result() -> None:
+    shard = jobs(history_ms=60_000)
+    assert len(remembered(shard, finish(shard, 30, None))) == 30
+    shard.do(PutQueue("q", QueueSettings()))
+    with patch("trimaran.storage.work.unit_of_work.NOTES_FORGET_MAX", 5):
+        (last,) = finish(shard, 1)
+    assert len(remembered(shard, range(1, 31))) == 24, "one entry deletes only so many"
+    assert answer(shard.store, AwaitCompletion("q", last))[0].note == "r"
+
+
+@pytest.mark.usefixtures("room_for_ten")
+def test_histories_stay_within_their_space_if_one_entry_adds_more_than_it_may_delete() -> None:
+    shard = jobs()
+    with patch("trimaran.storage.work.unit_of_work.NOTES_FORGET_MAX", 1):
+        assert len(remembered(shard, finish(shard, 40, None))) == 10
 
 
 def test_note_with_a_stale_receipt_is_ignored(life: ModelComparison) -> None:
@@ -100,21 +187,19 @@ def test_removed_message_with_a_note_is_found_by_its_key(life: ModelComparison) 
 
 
 def test_notes_size_limit_evicts_only_the_oldest_notes_of_removed_messages(life: ModelComparison) -> None:
-    with patch("trimaran.storage.work.history.NOTES_BYTES_MAX", 100):
+    with patch("trimaran.storage.work.history.NOTES_BYTES_MAX", 400):
         for _ in range(3):
             send(life)
         life.add(1, Ack("a", [Claim(receive(life, 1), 1, 1)], notes={1: "x" * 100}))
         assert reported(life, 1) == ("acked", "x" * 100)
         token = receive(life)
-        life.add(1, Extend("a", [Claim(token, 2, 1)], 1000, notes={2: "y" * 100}))
-        assert [reported(life, number)[1] for number in (1, 2)] == [None, "y" * 100]
+        life.add(1, Extend("a", [Claim(token, 2, 1)], 1000, notes={2: "y" * 400}))
         life.apply(life.now_ms, [encode_item(0, 0, Ack("a", [Claim(token, 3, 1)], notes={3: "z"}))])
-        assert [reported(life, number) for number in (2, 3)] == [("leased", "y" * 100), ("acked", None)]
+        assert [reported(life, number)[1] for number in (1, 2, 3)] == [None, "y" * 400, None]
 
 
 def test_note_eviction_is_bounded_per_entry() -> None:
-    shard = Shard()
-    shard.do(PutQueue("q", QueueSettings()))
+    shard = jobs(13)
     for _ in range(30):
         shard.send("x")
         shard.do(CancelMessage("q", int(shard.browse()[-1][0])))

@@ -74,11 +74,11 @@ def test_tracebacks_outlast_a_split_of_their_chunk_but_not_their_messages(life, 
 
 
 def test_traceback_displaces_neither_progress_nor_result(life, monkeypatch):
-    monkeypatch.setattr("trimaran.storage.work.history.NOTES_BYTES_MAX", 100)
+    monkeypatch.setattr("trimaran.storage.work.history.NOTES_BYTES_MAX", 300)
     send(life)
     claims = [Claim(receive(life), 1, 1)]
     life.add(1, Extend("a", claims, 1000, notes={1: "half"}))
-    life.add(1, Nack("a", claims, 0, traceback="x" * 200))
+    life.add(1, Nack("a", claims, 0, traceback="x" * 400))
     assert reported(life, 1) == ("ready", "half")
     life.add(1, Ack("a", [Claim(receive(life), 1, 1)], notes={1: "all"}))
     assert reported(life, 1) == ("acked", "all")

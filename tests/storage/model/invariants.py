@@ -142,7 +142,10 @@ def check_records(store: Store) -> None:
             keys.read_u64(key[5:13]) for key, _ in of_queues(store, b"v", {number: queue})
         }
         assert queue.dedups == len(dedups)
-        gone = {keys.read_gone(key)[1] for key, _ in of_queues(store, b"Y", {number: queue})}
+        listed = dict(of_queues(store, b"Y", {number: queue}))
+        bare = int.from_bytes(listed.pop(keys.bare_histories_key(number), b""))
+        assert bare == sum(key.startswith(keys.bare_gone_prefix(number)) for key in listed)
+        gone = {keys.read_gone(key)[1] for key in listed}
         histories = {
             keys.read_u64(key[5:]): records.decode_history(value)
             for key, value in of_queues(store, b"y", {number: queue})
