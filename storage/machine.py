@@ -53,7 +53,13 @@ from trimaran.storage.operations.entry import (
     is_query,
 )
 from trimaran.storage.operations.filter_indexes import StepIndexing
-from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption, ResealPushTarget, ResealSecret
+from trimaran.storage.operations.key_record import (
+    RecordKeys,
+    RenewDigestSecret,
+    RequireEncryption,
+    ResealPushTarget,
+    ResealSecret,
+)
 from trimaran.storage.operations.levels import AdoptMigration, RaiseLevel
 from trimaran.storage.operations.messages import MessageOperation
 from trimaran.storage.operations.owners import SetOwner
@@ -301,7 +307,7 @@ def _run(work: UnitOfWork, operation: Change, bodies: EntryBlock) -> Outcome:
             return adopt_migration(work, operation)
         case RecordBackup() | ForgetBackups() | MarkRestored() | ResumeCluster():
             return backup.apply(work, operation)
-        case RecordKeys() | RequireEncryption() | ResealSecret() | ResealPushTarget():
+        case RecordKeys() | RequireEncryption() | ResealSecret() | ResealPushTarget() | RenewDigestSecret():
             return key_record.apply(work, operation)
         case PutShardMap() | BeginSplit() | Fence() | EndSplit() | SkipUsedIds() | CleanUpSplit() | CopyQuotas():
             return splits.apply(work, operation)

@@ -11,6 +11,7 @@ from trimaran.cluster.raft.messages import Message
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.scrub import ScrubCounters, ScrubSettings
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
+from trimaran.storage.records.key_record import KeyPolicy, KeyRecord
 
 
 @dataclass(kw_only=True, slots=True)
@@ -39,6 +40,8 @@ class ReplicaHost:
     """For a replica that copies a shard in order to split it: returns whether a log entry is the last one to copy."""
     has_node_joined: Callable[[], bool] = lambda: True
     """Returns whether this node's replica of shard 0 has had a leader under this release (`cluster.replica.levels`)."""
+    key_policy: Callable[[KeyRecord], KeyPolicy] = lambda applied: applied.policy
+    """Returns the storage keys that the cluster refuses. The argument is the record that this replica has applied."""
     is_subscribed: Callable[[Consumer], bool] = lambda consumer: False
     """Returns whether a consumer is subscribed through a gateway that is responding (`Presence.has`)."""
     is_announced: Callable[[Consumer], bool] = lambda consumer: False

@@ -87,7 +87,7 @@ class ReplicaParts:
         self.timekeeper = Timekeeper(name, clock, self.engine, store, self.wall_ms)
         self.transaction = Transaction(store, self.engine, self.timekeeper, host)
         self.levels = Levels(name, store, self.engine.memberships, self.connected_peers, settings, host.has_node_joined)
-        self.upgrades = Upgrades(store, self.engine, self.connected_peers, self.levels)
+        self.upgrades = Upgrades(store, self.engine, self.connected_peers, self.levels, host.key_policy)
         self.health = Health(name, self.engine, post=self.send, connected=self.connected_peers, cause=damage)
         self.backups = BackupSource(
             store, self.engine, clock, settings.tuning, host.monotonic, settings.disk_reserve_bytes

@@ -5,24 +5,45 @@ state the cluster adopts after the stores were migrated to a new format (`cluste
 
 If a new cluster is founded with encrypted stores, the leader also proposes an entry that makes encryption mandatory.
 The leader proposes this entry before it serves any request.
+
+An encrypted leader gives its shard a secret for digests (`storage.work.identifiers`). It replaces the secret whenever
+the cluster refuses a further storage key, or unencrypted stores, because the disks with those may have held it.
 """
 
-from collections.abc import Set
+import secrets
+from collections.abc import Callable, Set
+from math import inf
 
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.migration import MigrationAgreement
 from trimaran.storage.base.protocols import Store
+from trimaran.storage.levels import DIGEST_SECRETS_LEVEL
+from trimaran.storage.lookup import read_key_record
 from trimaran.storage.operations.entry import encode_entry, encode_item
-from trimaran.storage.operations.key_record import RequireEncryption
+from trimaran.storage.operations.key_record import DIGEST_SECRET_BYTES, RenewDigestSecret, RequireEncryption
 from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.records.key_record import KeyPolicy, KeyRecord
+from trimaran.storage.work.identifiers import read_digest_secrets
+
+SECRET_CHECK_S = 1.0
+"""Minimum interval between checks of the secret for digests. A data shard reads a file for each."""
 
 
 class Upgrades:
     """Coordinates one replica's `Levels` and `MigrationAgreement`. The migration is always decided first."""
 
-    def __init__(self, store: Store, engine: Engine, connected: Set[str], levels: Levels) -> None:
+    def __init__(
+        self,
+        store: Store,
+        engine: Engine,
+        connected: Set[str],
+        levels: Levels,
+        key_policy: Callable[[KeyRecord], KeyPolicy],
+    ) -> None:
+        self._key_policy = key_policy
+        self._secret_check_s = -inf
         self._store = store
         self._engine = engine
         self._levels = levels
@@ -56,7 +77,8 @@ class Upgrades:
         engine = self._engine
         if not engine.has_applied_own_term or (engine.core.current_term, engine.log.applied_index) < self._proposed:
             return
-        operation = self.migration.due(now_s) if self.migration.is_undecided else self._levels.due()
+        is_undecided = self.migration.is_undecided
+        operation = self.migration.due(now_s) if is_undecided else self._levels.due() or self._due_secret(now_s)
         if operation is not None:
             index = engine.leader_role.propose(encode_entry(now_ms, [encode_item(0, 0, operation)]))
             self._proposed = (engine.core.current_term, index)
@@ -64,3 +86,13 @@ class Upgrades:
             # Founders are all encrypted or all not (`cluster.network.admission`).
             if is_founding and isinstance(operation, RaiseLevel) and self._store.is_encrypted:
                 engine.leader_role.propose(encode_entry(now_ms, [encode_item(0, 0, RequireEncryption(True))]))
+
+    def _due_secret(self, now_s: float) -> RenewDigestSecret | None:
+        if not self._store.is_encrypted or self._levels.level < DIGEST_SECRETS_LEVEL or now_s < self._secret_check_s:
+            return None
+        known = read_digest_secrets(self._store)
+        refused = self._key_policy(read_key_record(self._store)).refused
+        if known.current and set(refused) <= set(known.refused):
+            self._secret_check_s = now_s + SECRET_CHECK_S
+            return None
+        return RenewDigestSecret(secrets.token_bytes(DIGEST_SECRET_BYTES), refused)

@@ -92,6 +92,7 @@ class ReplicaFactory:
             metrics=self._metrics,
             is_last_entry=self._assignment.is_last_entry,
             has_node_joined=self._assignment.has_node_joined,
+            key_policy=self._assignment.key_policy,
             is_subscribed=self._presence.has,
             is_announced=self._presence.is_announced,
         )

@@ -3,11 +3,13 @@
 import re
 from typing import Literal
 
+from trimaran.storage.levels import DIGEST_SECRETS_LEVEL
 from trimaran.storage.operations.command import Command, Done
 from trimaran.storage.operations.traits import Scope, management_traits
 from trimaran.storage.records.key_record import KEYS_MAX, KeyKind
 from trimaran.storage.rights import Right
 
+DIGEST_SECRET_BYTES = 32
 _KEY_ID = re.compile(r"[0-9a-f]{8,16}")
 
 
@@ -72,4 +74,17 @@ class ResealPushTarget(Command[Done], frozen=True, tag=213):
         return 0 < len(self.old) == len(self.new)
 
 
-KeyRecordOperation = RecordKeys | RequireEncryption | ResealSecret | ResealPushTarget
+class RenewDigestSecret(Command[Done], frozen=True, tag=214):
+    """Key the shard's new digests with `secret`. `refused` has the storage keys that the cluster refuses."""
+
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False, level=DIGEST_SECRETS_LEVEL)
+
+    secret: bytes
+    refused: list[str] = []
+
+    @property
+    def is_valid(self) -> bool:
+        return len(self.secret) == DIGEST_SECRET_BYTES and len(self.refused) <= KEYS_MAX
+
+
+KeyRecordOperation = RecordKeys | RequireEncryption | ResealSecret | ResealPushTarget | RenewDigestSecret

@@ -69,5 +69,5 @@ def is_remembered(state: State, session: int, seq: int) -> bool:
 
 def find_idempotency_record(state: State, key: bytes) -> records.IdempotencyRecord | None:
     """Return the stored outcome of the request with this idempotency key, or None if no such request took effect."""
-    found = identifiers.get(state, keys.idempotency_record_key(key))
-    return None if found is None else records.decode_idempotency_record(found)
+    found = identifiers.find(state, 0, keys.idempotency_record_key(b""), key)
+    return None if found is None else records.decode_idempotency_record(found[1])

@@ -27,6 +27,8 @@ types may not, because stores of older releases are decoded with them.
     G NUMBER TOKEN ID    Forward    where messages were dead-lettered to while their receipts were valid
     y NUMBER CHUNK       History    the events of a chunk's messages
     Y NUMBER GONE CHUNK  -          a history whose messages have all been removed; GONE is the last removal's time
+    Y NUMBER 0xff GONE CHUNK  -     the same for a history without notes, from level 14 on
+    Y NUMBER 0xfe        u64        the number of those
     I NUMBER KEY ID      -          producer-assigned key → a removed message that has a history
     N NUMBER ID          Note       a consumer's note on a message, kept as long as the message's history
     N NUMBER 0xff ID     text       the traceback of a message's failure
@@ -71,6 +73,7 @@ types may not, because stores of older releases are decoded with them.
     Vt                   u64        when an existing cluster was raised to level 8 (cluster milliseconds)
     Vs                   u64        when an existing cluster was raised to level 9
     Vk                   KeyRecord  the ids of the storage keys and seal keys, and whether encryption is required
+    Vy                   DigestSecrets  the secrets that key DEDUP and the KEY of `k`; absent if never encrypted
     Vc                   Calendar   the jumps of the wall clock relative to cluster time; absent if there were none
     Vb                   LastBackup the newest restore point that a backup process has reported
     Vr                   Restore    present only in a cluster that was restored from a backup

@@ -1,4 +1,4 @@
-"""The cluster's record of its storage keys and seal keys. It holds only their ids. From level 10 on."""
+"""The cluster's record of the ids of its storage keys and seal keys, and each shard's secrets for digests."""
 
 from typing import Literal
 
@@ -69,5 +69,17 @@ class KeyRecord(msgspec.Struct, array_like=True, frozen=True):
         return KeyPolicy(self.version, ["", *self.storage.retired] if self.requires_encryption else [])
 
 
+class DigestSecrets(msgspec.Struct, array_like=True, frozen=True):
+    """The secrets that key a shard's digests (`storage.work.identifiers`). An empty one leaves a digest as it is."""
+
+    current: bytes = b""
+    refused: list[str] = []
+    """The storage keys that the cluster refused when `current` was chosen. No store with such a key has held it."""
+    earlier: list[tuple[bytes, int]] = []
+    """Replaced secrets, newest first, each with the time by which all of its digests have expired."""
+
+
 NO_RECORD = KeyRecord()
+NO_SECRETS = DigestSecrets()
+decode_digest_secrets = msgspec.msgpack.Decoder(DigestSecrets).decode
 decode_key_record = msgspec.msgpack.Decoder(KeyRecord).decode

@@ -91,11 +91,16 @@ def parts_of(
 
 def _find(work: UnitOfWork, queue: Queue, dedup: bytes, known_ms: int) -> tuple[int, int] | None:
     """Return the id and send time of the message with this dedup id, if it is within the window."""
-    found = identifiers.get(work.state, keys.dedup_key(queue.number, dedup))
-    known = None if found is None else records.decode_dedup(found)
+    found = _find_record(work, queue, dedup)
+    known = None if found is None else records.decode_dedup(found[1])
     if known is None or known.until_ms <= work.now_ms:
         return None
     return known.message_id, known.until_ms - known_ms
+
+
+def _find_record(work: UnitOfWork, queue: Queue, dedup: bytes) -> tuple[bytes, bytes] | None:
+    """Return the stored form of a dedup id's digest and its record, which may have expired."""
+    return identifiers.find(work.state, work.now_ms, keys.dedup_key(queue.number, b""), dedup)
 
 
 def _is_replaced(
@@ -139,10 +144,10 @@ def _find_with_successors(
     """Return the key and the record of the dedup id that a message would have in a queue, within its window."""
     if not options.dedup_id and queue.settings.dedup_by != "content":
         return None
-    key = keys.dedup_key(queue.number, _dedup_id(queue, options, block, position))
-    found = identifiers.get(work.state, key)
-    known = None if found is None else decode_moved_dedup(found)
-    return None if known is None or known.until_ms <= work.now_ms else (key, known)
+    found = _find_record(work, queue, _dedup_id(queue, options, block, position))
+    if found is None or (known := decode_moved_dedup(found[1])).until_ms <= work.now_ms:
+        return None
+    return keys.dedup_key(queue.number, found[0]), known
 
 
 def _find_live(work: UnitOfWork, queue: Queue, key: str) -> tuple[int, int] | None:
@@ -192,11 +197,9 @@ def _format_2_content_id(queue: Queue, options: Options, block: ParsedBlock, pos
 def remember(work: UnitOfWork, queue: Queue, dedup: bytes, message_id: int, known_ms: int) -> None:
     """Store a dedup id, and evict the oldest ones beyond `dedup_max` that have lasted for the default window."""
     until_ms = work.now_ms + known_ms
-    key = keys.dedup_key(queue.number, dedup)
-    found = identifiers.get(work.state, key)
-    if found is not None:  # replaced, or expired but not yet deleted
-        expired = records.decode_dedup(found)
-        _forget(work, queue, (expired.until_ms, expired.message_id), dedup)
+    if (found := _find_record(work, queue, dedup)) is not None:  # replaced, or expired but not yet deleted
+        expired = records.decode_dedup(found[1])
+        _forget(work, queue, (expired.until_ms, expired.message_id), found[0])
     ids_max = queue.settings.dedup_max
     kept_ms = min(known_ms, default_window_ms(work))
     if kept_ms and ids_max == DEDUP_MAX_DEFAULT:
@@ -209,8 +212,9 @@ def remember(work: UnitOfWork, queue: Queue, dedup: bytes, message_id: int, know
         if kept_ms and until_ms - oldest_until_ms < kept_ms:
             break
         _forget(work, queue, age, oldest_dedup)
-    identifiers.add(work, key, records.encode(Dedup(message_id, until_ms)), known_ms)
-    work.state.put(keys.dedup_age_key(queue.number, (until_ms, message_id), dedup), keys.PRESENT)
+    stored = identifiers.stored_form(work.state, dedup)
+    identifiers.add(work, keys.dedup_key(queue.number, stored), records.encode(Dedup(message_id, until_ms)), known_ms)
+    work.state.put(keys.dedup_age_key(queue.number, (until_ms, message_id), stored), keys.PRESENT)
     queue.dedups += 1
     if not queue.dedup_due_ms:
         queue.dedup_due_ms = until_ms

@@ -28,6 +28,7 @@ from trimaran.storage.work import identifiers
 from trimaran.storage.work.sessions import OpenIdempotencyKeys
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
+_RECORDS = keys.idempotency_record_key(b"")
 _USED = struct.Struct(">16sI")
 """An idempotency key and the size of its record."""
 
@@ -44,9 +45,9 @@ def find_outcome(work: UnitOfWork, operation: Keyed) -> Outcome | None:
     """Return the stored outcome for the operation's key, or a refusal. None means that the operation must be
     applied.
     """
-    found = identifiers.get(work.state, keys.idempotency_record_key(operation.key))
+    found = identifiers.find(work.state, work.now_ms, _RECORDS, operation.key)
     if found is not None:
-        memory = records.decode_idempotency_record(found)
+        memory = records.decode_idempotency_record(found[1])
         if memory.fingerprint != operation.fingerprint:
             return Refused(IDEMPOTENCY_MISMATCH)
         return decode_outcome(memory.outcome)
@@ -69,8 +70,8 @@ def check_unused(work: UnitOfWork, send_keys: list[SendKey]) -> Refused | None:
 
     Like a single record, the records of one operation may take an access key beyond `KEYS_BYTES_MAX`.
     """
-    names = [keys.idempotency_record_key(each.key) for each in send_keys]
-    if len(set(names)) < len(names) or any(identifiers.get(work.state, name) for name in names):
+    names = [each.key for each in send_keys]
+    if len(set(names)) < len(names) or any(identifiers.find(work.state, work.now_ms, _RECORDS, name) for name in names):
         return Refused(IDEMPOTENCY_MISMATCH)
     if any(_keys_of(work, owner).total_bytes >= KEYS_BYTES_MAX for owner in {each.owner: None for each in send_keys}):
         return Refused(IDEMPOTENCY_WINDOW_FULL, KEYS_BYTES_MAX)
@@ -88,10 +89,11 @@ def remember_parts(work: UnitOfWork, send_keys: list[SendKey], outcome: Sent | P
 def _store(work: UnitOfWork, keyed: Keyed | SendKey, outcome: Outcome) -> None:
     encoded = encode_outcome(outcome)
     record = records.encode(IdempotencyRecord(keyed.fingerprint, encoded))
-    identifiers.add(work, keys.idempotency_record_key(keyed.key), record, KEY_WINDOW_MS)
+    stored = identifiers.stored_form(work.state, keyed.key)
+    identifiers.add(work, keys.idempotency_record_key(stored), record, KEY_WINDOW_MS)
     memory = _keys_of(work, keyed.owner)
     size = KEY_BYTES + len(encoded)
-    memory.used.append(_USED.pack(keyed.key, size))
+    memory.used.append(_USED.pack(stored, size))
     memory.total_bytes += size
     work.shard.keys += 1
 

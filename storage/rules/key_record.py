@@ -12,6 +12,7 @@ from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.key_record import (
     KeyRecordOperation,
     RecordKeys,
+    RenewDigestSecret,
     RequireEncryption,
     ResealPushTarget,
     ResealSecret,
@@ -21,11 +22,12 @@ from trimaran.storage.records.key_record import KEYS_MAX, KeyHistory, KeyRecord,
 from trimaran.storage.roles import KEY_ID
 from trimaran.storage.rules.access_keys import touch
 from trimaran.storage.rules.push_versions import store_target
+from trimaran.storage.work import identifiers
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 def apply(work: UnitOfWork, operation: KeyRecordOperation) -> Done | Refused:
-    """Change the record, or reseal a secret."""
+    """Change the record, or reseal or renew a secret."""
     if work.level < KEY_RECORD_LEVEL:
         return Refused(MALFORMED)
     match operation:
@@ -37,6 +39,8 @@ def apply(work: UnitOfWork, operation: KeyRecordOperation) -> Done | Refused:
             record = read_key_record(work.state)
             if record.requires_encryption != operation.is_required:
                 _put(work, replace(record, requires_encryption=operation.is_required, decided_ms=work.date_ms))
+        case RenewDigestSecret():
+            identifiers.renew_secret(work, operation.secret, operation.refused)
         case ResealSecret(kind="access-key"):
             _reseal_access_key(work, operation)
         case ResealSecret():

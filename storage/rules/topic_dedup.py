@@ -37,7 +37,7 @@ def find_repeats(work: UnitOfWork, topic: Topic, operation: Publish, batches: li
             continue
         scope = batch.options.group.encode() if by_group else b""
         digest = blake2b(bytes((len(scope),)) + scope + batch.options.dedup_id.encode(), digest_size=16).digest()
-        original = found.new.get(digest) or _remembered(work, topic.number, digest)
+        original = found.new.get(digest) or _remembered(work, topic.number, digest)[1]
         for position in range(batch.first, batch.first + batch.count):
             if original is None or original.at_ms + TOPIC_DEDUP_MS <= work.now_ms:
                 external_id = operation.external_ids[position] if operation.external_ids else ""
@@ -47,9 +47,10 @@ def find_repeats(work: UnitOfWork, topic: Topic, operation: Publish, batches: li
     return found
 
 
-def _remembered(work: UnitOfWork, number: int, digest: bytes) -> Original | None:
-    found = identifiers.get(work.state, keys.topic_dedup_key(number, digest))
-    return None if found is None else records.decode_original(found)
+def _remembered(work: UnitOfWork, number: int, digest: bytes) -> tuple[bytes, Original | None]:
+    """Return the stored form of a digest, and the message that was published with it, if there is one."""
+    found = identifiers.find(work.state, work.now_ms, keys.topic_dedup_key(number, b""), digest)
+    return (b"", None) if found is None else (found[0], records.decode_original(found[1]))
 
 
 def remember(work: UnitOfWork, topic: Topic, new: dict[bytes, Original]) -> None:
@@ -58,11 +59,13 @@ def remember(work: UnitOfWork, topic: Topic, new: dict[bytes, Original]) -> None
     if new and work.state.first(keys.topic_dedup_age_prefix(number)) is None:
         work.set_timer(work.now_ms + TOPIC_DEDUP_MS, keys.TIMER_TOPIC_DEDUP, keys.u32(number))
     for digest, original in new.items():
-        if (outdated := _remembered(work, number, digest)) is not None:
-            work.state.delete(keys.topic_dedup_age_key(number, outdated.at_ms, digest))
-            identifiers.delete(work.state, keys.topic_dedup_key(number, digest))
-        identifiers.add(work, keys.topic_dedup_key(number, digest), records.encode(original), TOPIC_DEDUP_MS)
-        work.state.put(keys.topic_dedup_age_key(number, original.at_ms, digest), keys.PRESENT)
+        stored, outdated = _remembered(work, number, digest)
+        if outdated is not None:
+            work.state.delete(keys.topic_dedup_age_key(number, outdated.at_ms, stored))
+            identifiers.delete(work.state, keys.topic_dedup_key(number, stored))
+        stored = identifiers.stored_form(work.state, digest)
+        identifiers.add(work, keys.topic_dedup_key(number, stored), records.encode(original), TOPIC_DEDUP_MS)
+        work.state.put(keys.topic_dedup_age_key(number, original.at_ms, stored), keys.PRESENT)
 
 
 def topic_dedups_due(work: UnitOfWork, number: int, steps_max: int) -> int:

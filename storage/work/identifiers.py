@@ -7,17 +7,63 @@ then share one page. An in-memory index (`storage.base.key_index`) maps each rec
 
 The index has a maximum size. While the index is full, new records are stored under their own keys, as they are below
 level 11. Where a record is stored never changes the outcome of an operation.
+
+A record's key ends with the digest of its id, which may be the digest of a body. Database keys are never encrypted, so
+a bare digest would confirm a guess. An encrypted leader therefore gives its shard a secret that keys these digests
+(`cluster.replica.upgrades`). A lookup also tries the earlier secrets, for as long as their records can last.
 """
 
-from trimaran.storage import keys
+from hashlib import blake2b
+
+from trimaran.storage import keys, records
 from trimaran.storage.base.key_index import APPENDED
 from trimaran.storage.base.protocols import State
 from trimaran.storage.levels import APPENDED_IDS_LEVEL
 from trimaran.storage.limits import APPENDED_IDS_MAX, APPENDED_LONG_IDS_MAX, KEY_WINDOW_MS
+from trimaran.storage.records.key_record import NO_SECRETS, DigestSecrets, decode_digest_secrets
+from trimaran.storage.settings import LIMITS
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
+_PREFIXES = (APPENDED, b"k", b"u", b"P")
+"""The key prefixes of all records of this module."""
 
-def get(state: State, key: bytes) -> bytes | None:
+
+def read_digest_secrets(state: State) -> DigestSecrets:
+    """Read the secrets that key the shard's digests. There are none until it has had an encrypted leader."""
+    found = state.get(keys.DIGEST_SECRETS)
+    return NO_SECRETS if found is None else decode_digest_secrets(found)
+
+
+def renew_secret(work: UnitOfWork, secret: bytes, refused: list[str]) -> None:
+    """Key new digests with `secret`. The existing records are found until the longest possible window has ended."""
+    before = read_digest_secrets(work.state)
+    earlier = []
+    if any(work.state.first(prefix) for prefix in _PREFIXES):
+        earlier.append((before.current, work.now_ms + LIMITS["dedup_window_ms"][1]))
+        earlier += [(old, until_ms) for old, until_ms in before.earlier if until_ms > work.now_ms]
+    work.state.put(keys.DIGEST_SECRETS, records.encode(DigestSecrets(secret, refused, earlier)))
+
+
+def stored_form(state: State, digest: bytes) -> bytes:
+    """Return what stands for `digest` in the key of a new record."""
+    return _keyed(digest, read_digest_secrets(state).current)
+
+
+def _keyed(digest: bytes, secret: bytes) -> bytes:
+    return blake2b(digest, key=secret, digest_size=16).digest() if secret else digest
+
+
+def find(state: State, now_ms: int, prefix: bytes, digest: bytes) -> tuple[bytes, bytes] | None:
+    """Return the stored form of `digest` and its record, or None. The record's key is `prefix` and that form."""
+    secrets = read_digest_secrets(state)
+    for secret in (secrets.current, *[old for old, until_ms in secrets.earlier if until_ms > now_ms]):
+        stored = _keyed(digest, secret)
+        if (found := _get(state, prefix + stored)) is not None:
+            return stored, found
+    return None
+
+
+def _get(state: State, key: bytes) -> bytes | None:
     """Return the record for `key`, or None.
 
     Try the database keys that the in-memory index gives for `key` first. A record that is not in the index is stored

@@ -41,7 +41,7 @@ ON_THE_CLUSTER = [
     (
         {"admin"},
         "CreateAccessKey EditAccessKey RevokeAccessKey ListAccessKeys CreateSigningKey AddSigningKey ListSigningKeys "
-        "StoreResponse "
+        "StoreResponse RenewDigestSecret "
         "GetAwsState RecordBackup ForgetBackups MarkRestored ResumeCluster StepIndexing RecordKeys RequireEncryption "
         "ResealSecret ResealPushTarget RaiseLevel AdoptMigration DeactivateConsumer ReportPushHealth GetPushVersion "
         "ConfirmHttpSubscription PutQuota DeleteQuota ListQuotas StepRedrive FireSchedule EndLeases PutShardMap "

@@ -6,24 +6,30 @@ from contextlib import closing
 import pytest
 
 from tests.storage.harness import ALL_KINDS, Place, at_level, identifiers_of, tick, transfer_snapshot
-from tests.storage.model.invariants import check_key_index
+from tests.storage.model.invariants import check_key_index, check_records
 from tests.storage.test_idempotency import BLOCK, send
 from tests.storage.test_machine import Shard, claim
+from trimaran.storage import keys
 from trimaran.storage.base import key_index
 from trimaran.storage.base.key_index import APPENDED, KeyIndex
 from trimaran.storage.database import lmdb_state
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.levels import APPENDED_IDS_LEVEL
 from trimaran.storage.limits import KEY_WINDOW_MS
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import encode_item
+from trimaran.storage.operations.key_record import RenewDigestSecret
 from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.publish import Publish, originals_of
 from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.refusals import STALE_RECEIPT
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
+from trimaran.storage.operations.topics import PutTopic
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.options import Options, Run
-from trimaran.storage.settings import QueueSettings
+from trimaran.storage.records import decode_topic
+from trimaran.storage.settings import LIMITS, QueueSettings
 from trimaran.storage.work import identifiers
 
 
@@ -150,3 +156,68 @@ def test_index_that_is_built_in_steps_has_the_writes_between_them(tmp_path, monk
                 store.delete(key)
         check_key_index(store)
         assert store.key_index.count == 8
+
+
+# --- keyed digests ----------------------------------------------------------------------------------------------------
+
+
+def renew(shard, letter):
+    assert shard.do(RenewDigestSecret(letter * 32)) == Done()
+
+
+def published(shard, number):
+    """Publish a message with this dedup id to a fifo topic. Return whether it was new."""
+    shard.do(PutTopic("t", True))
+    runs = [Run(1, Options(group="g", dedup_id=str(number)))]
+    version = decode_topic(shard.store.get(keys.topic_key("t"))).version
+    return not originals_of(shard.do(Publish("t", 1, runs=runs, targets=[], version=version), BLOCK))
+
+
+@pytest.mark.parametrize("indexed_max", [0, 100])
+def test_digests_in_database_keys_differ_with_the_secret(monkeypatch, indexed_max):
+    monkeypatch.setattr(identifiers, "APPENDED_IDS_MAX", indexed_max)
+    found = []
+    for letter in (b"", b"a", b"b"):
+        shard = with_queue(dedup_by="content")
+        if letter:
+            renew(shard, letter)
+        assert (added_by(shard, 1), published(shard, 1)) == (2, True)
+        found += {key[-16:] for prefix in b"~kuvPR" for key, _ in shard.store.scan(bytes([prefix]))}
+    assert len(set(found)) == len(found) == 3 * 4
+
+
+def test_digests_of_earlier_secrets_stay_valid_until_their_window_ends():
+    shard = with_queue()
+    for number, letter in enumerate((b"a", b"b", b"c")):
+        assert (added_by(shard, number), published(shard, number)) == (2, True)
+        renew(shard, letter)
+    assert (added_by(shard, 0, 1, 2), [published(shard, number) for number in range(3)]) == (0, [False] * 3)
+    shard.now_ms += KEY_WINDOW_MS  # the records have expired, and are replaced before a timer deletes them
+    assert (shard.do(with_id(0), BLOCK).count, published(shard, 0)) == (1, True)
+    check_records(shard.store)
+    for pause_ms in (0, KEY_WINDOW_MS):
+        shard.after(pause_ms)
+    assert_none_left(shard)
+    assert not identifiers_of(shard.store, b"P")
+
+
+def test_digest_of_the_longest_window_outlasts_a_renewal_and_a_shorter_window():
+    longest_ms = LIMITS["dedup_window_ms"][1]
+    shard = with_queue(window_ms=longest_ms)
+    shard.do(with_id(1), BLOCK)
+    renew(with_queue(shard), b"a")
+    shard.after(longest_ms - 1)
+    renew(shard, b"b")
+    assert shard.do(with_id(1), BLOCK).count == 0
+    shard.after(1)
+    assert shard.do(with_id(1), BLOCK).count == 1
+
+
+def test_digest_of_an_earlier_secret_is_taken_over_by_a_replacement():
+    shard = with_queue()
+    shard.do(with_id(1), BLOCK)
+    renew(shard, b"a")
+    shard.receive()
+    committed = shard.do(Transaction([Ack("q", [claim(1)]), with_id(1)], [len(BLOCK)]), BLOCK)
+    assert (committed.outcomes[1].count, shard.do(with_id(1), BLOCK).count) == (1, 0)
+    check_records(shard.store)

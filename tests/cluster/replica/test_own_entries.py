@@ -43,7 +43,8 @@ AUTO_FINISH = ReplicaSettings(tuning=Tuning(), disk_reserve_bytes=0, auto_finish
 def test_level_raise_of_encrypted_founders_requires_encryption(name, last_index, is_encrypted, requires):
     engine = follower(configured([name]), name=name, propose=10)
     store = Fake(MemoryStore, last_index=last_index, applied=(1, 0), is_encrypted=is_encrypted)
-    upgrades = Upgrades(store, engine, set(), Levels(name, store, engine.memberships, set(), AUTO_FINISH, lambda: True))
+    levels = Levels(name, store, engine.memberships, set(), AUTO_FINISH, lambda: True)
+    upgrades = Upgrades(store, engine, set(), levels, lambda applied: applied.policy)
     assert upgrades.holds_requests
     progress = (False, 9, 0), (True, 9, 1), (True, 9, 1), (True, 10, 2)
     for engine.has_applied_own_term, engine.log.applied_index, times in progress:
@@ -66,7 +67,7 @@ def test_auto_finish_needs_every_member_connected_and_upgraded(supported, connec
 
 def agreement_of(adopted, members=ABC, **announced):
     state = open_state({keys.MIGRATION_KEY: Migration(5, 0, adopted, 1000)})
-    upgrades = Upgrades(state, follower(members), announced.keys(), Fake(Levels))
+    upgrades = Upgrades(state, follower(members), announced.keys(), Fake(Levels), lambda applied: applied.policy)
     for node, index in announced.items():
         upgrades.announced(node, 10, index)
     return upgrades.migration
