@@ -75,7 +75,7 @@ async def has_messages(cluster: ShardedCluster, node: str, queue: str, count: in
 
 @pytest.mark.processes
 @pytest.mark.extended
-async def test_data_shard_is_recovered_and_its_lost_replica_is_deleted_when_it_returns(tmp_path, capsys):
+async def test_data_shard_is_recovered_and_its_lost_replica_is_set_aside_when_it_returns(tmp_path, capsys):
     async with ShardedCluster(tmp_path, extra=("--store-bytes-max", str(256 * 2**20))) as cluster:
         await split(cluster, ["n1", "n2", "n3"], ["n2", "n3"])
         identity = (await cluster.ok("n1", "GET", "/v1/cluster"))["cluster"]
@@ -87,10 +87,10 @@ async def test_data_shard_is_recovered_and_its_lost_replica_is_deleted_when_it_r
 
         cluster.nodes["n3"].start()
 
-        async def is_deleted() -> bool:
-            return not (cluster.nodes["n3"].directory / "shard-2.2").exists()
+        async def is_set_aside() -> bool:
+            return (cluster.nodes["n3"].directory / "damaged" / "shard-2.2").exists()
 
-        await eventually(is_deleted, "the lost replica is deleted")
+        await eventually(is_set_aside, "the lost replica is set aside")
         await cluster.ready("n3")
         await cluster.change("balance")
         assert await cluster.placement() == {1: ["n1", "n2", "n3"], 2: ["n1", "n2", "n3"]}
