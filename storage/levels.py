@@ -170,6 +170,10 @@ MOVED_OPTIONS_LEVEL = 14
 """A moved message keeps its priority, and its delay if it has not been delivered (`storage.rules.moves`)."""
 FUTILE_REDRIVES_LEVEL = 14
 """A redrive stops with a cause if it has found messages, but could move none (`storage.rules.redrive`)."""
+HISTORY_SPACE_LEVEL = 14
+"""Histories count towards the space for notes, instead of being limited in number (`storage.work.history`)."""
+DIGEST_SECRETS_LEVEL = 14
+"""An encrypted shard keys the digests of dedup ids and idempotency keys (`storage.work.identifiers`)."""
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

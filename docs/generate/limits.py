@@ -85,7 +85,7 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
         "Tags": limits.TAGS_MAX,
         "Queues in `dead_letters_from`": limits.SOURCES_MAX,
         "Total size of the tracebacks; further ones are discarded": size(limits.TRACEBACKS_BYTES_MAX),
-        "Total size of the notes; the oldest notes of removed messages are deleted first": size(limits.NOTES_BYTES_MAX),
+        "Total size of the notes and final states; those of removed messages go first": size(limits.NOTES_BYTES_MAX),
         "Redrive tasks that are remembered": limits.REDRIVES_MAX,
         "Destination queues of a redrive task": limits.REDRIVE_TARGETS_MAX,
     },

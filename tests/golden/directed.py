@@ -35,7 +35,13 @@ from trimaran.storage.operations.authorities import (
 from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey, GetAwsState, ListSigningKeys
 from trimaran.storage.operations.bulk import ChangeInBulk, GetBoundary
 from trimaran.storage.operations.entry import Forget, Keyed, encode_entry, encode_item
-from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption, ResealPushTarget, ResealSecret
+from trimaran.storage.operations.key_record import (
+    RecordKeys,
+    RenewDigestSecret,
+    RequireEncryption,
+    ResealPushTarget,
+    ResealSecret,
+)
 from trimaran.storage.operations.levels import AdoptMigration, FindIdempotencyKey, RaiseLevel
 from trimaran.storage.operations.owners import ListOwners, SetOwner
 from trimaran.storage.operations.publish import Publish, Target
@@ -156,6 +162,7 @@ def scripts() -> list[Script]:
     cases += (_workflow_digests, _declined_backups)
     cases += (_rate_windows, _changed_limits)
     cases += (_references,)
+    cases += (_history_space, _digest_secrets)
     return [case().script for case in cases]
 
 
@@ -1201,6 +1208,38 @@ def _references() -> Writer:
         log.after(2000)
     log.do(topics.DeleteTopic("t"))
     log.do(schedules.PauseSchedule("s", True), schedules.PauseSchedule("p", False), schedules.DeleteSchedule("s"))
+    return log
+
+
+def _history_space() -> Writer:
+    limits = {"HISTORIES_MAX": 2, "NOTES_BYTES_MAX": 1100, "BARE_HISTORIES_KEPT": 1}
+    log = Writer("histories are limited in number, and then by the space for notes", **limits)
+    log.do(RaiseLevel(13))
+    log.queue("q")
+    for number, step in enumerate("nncnccccnnnnn", 1):
+        if number == 4:
+            log.do(RaiseLevel(14))
+        log.send("q")
+        ack = Ack("q", [Claim(number, number, 1)], notes={number: "result"})
+        log.do(Receive("q", 1, 1000, number), ack) if step == "n" else log.do(messages.CancelMessage("q", number))
+    log.after(DAY_MS)
+    return log
+
+
+def _digest_secrets() -> Writer:
+    log = Writer("digests are keyed, and those of earlier secrets are found")
+    log.do(RaiseLevel(14))
+    log.queue("q")
+    log.do(topics.PutTopic("t", True))
+    version = records.decode_topic(log.stored(keys.topic_key("t"))).version
+    for names in ("a", "ab", "abc"):
+        for name in names:
+            runs = [Run(1, Options(group="g", dedup_id=name))]
+            log.do(Keyed(name.encode() * 16, b"f" * 16, Send("q", 1)))
+            log.do(Send("q", 1, runs), Publish("t", 1, runs=runs, targets=[], version=version))
+        log.do(RenewDigestSecret(names[-1].encode() * 32, [""]))
+    log.after(10 * MINUTE_MS)
+    log.do(RenewDigestSecret(bytes(32)), RenewDigestSecret(b"short"))
     return log
 
 

@@ -104,6 +104,7 @@ STORED = {
     "record: activity": records.Activity,
     "record: losses": records.queues.Losses,
     "record: ledger": records.queues.Ledger,
+    "record: digest secrets": records.key_record.DigestSecrets,
     "record: topic counts": records.topics.TopicCounts,
     "record: used ids": records.queues.UsedIds,
     "record: chunk": records.Chunk,
