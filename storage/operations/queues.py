@@ -16,7 +16,7 @@ from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Counts
 from trimaran.storage.records.authorities import Actor
-from trimaran.storage.records.queues import Ledger
+from trimaran.storage.records.queues import BatchStart, Ledger
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QUEUE_NAME, QueueSettings, contradiction, level_required, malformed, out_of_range
 from trimaran.storage.subscription_queues import is_subscription_queue
@@ -199,6 +199,12 @@ class QueueInfoWithLedger(QueueInfo, frozen=True, tag=290):
         return super().events | {"moved_in": self.ledger.moved_in, "moved_out": self.ledger.moved_out}
 
 
+class QueueInfoWithBatch(QueueInfoWithLedger, frozen=True, tag=292):
+    """The settings, counts and ledger of a queue, and the start of its latest batch. From level 14."""
+
+    batch_start: BatchStart = msgspec.field(default_factory=BatchStart)
+
+
 class QueueList(msgspec.Struct, array_like=True, frozen=True, tag=33):
     """Queues in order of name."""
 
@@ -207,4 +213,6 @@ class QueueList(msgspec.Struct, array_like=True, frozen=True, tag=33):
 
 QueueOperation = PutQueue | DeleteQueue | PurgeQueue
 QueueQuery = GetQueue | ListQueues
-QueueOutcome = QueuePut | QueuePutWhilePaused | Purged | QueueInfo | QueueInfoWithLedger | QueueList
+QueueOutcome = (
+    QueuePut | QueuePutWhilePaused | Purged | QueueInfo | QueueInfoWithLedger | QueueInfoWithBatch | QueueList
+)

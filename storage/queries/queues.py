@@ -8,7 +8,7 @@ import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
-from trimaran.storage.levels import read_level
+from trimaran.storage.levels import BATCH_STARTS_LEVEL, read_level
 from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     FILTER_INDEX_WINDOW_MS,
@@ -22,6 +22,7 @@ from trimaran.storage.operations.queues import (
     GetQueue,
     ListQueues,
     QueueInfo,
+    QueueInfoWithBatch,
     QueueInfoWithLedger,
     QueueList,
     QueueQuery,
@@ -33,7 +34,7 @@ from trimaran.storage.queries.background_work import queues_with_background_work
 from trimaran.storage.records import Queue
 from trimaran.storage.roles import split_kind
 from trimaran.storage.rules import filter_indexes
-from trimaran.storage.work import ledgers
+from trimaran.storage.work import batch_starts, ledgers
 from trimaran.storage.work.limiters import Limiter
 
 OLDEST_LOOKED_AT = 16
@@ -45,7 +46,7 @@ def answer(state: State, query: QueueQuery) -> Outcome:
     match query:
         case GetQueue():
             queue = find_queue(state, query.queue)
-            return Refused(QUEUE_NOT_FOUND) if queue is None else _info_with_filter_indexes(state, queue)
+            return Refused(QUEUE_NOT_FOUND) if queue is None else _info_with_batch(state, queue)
         case ListQueues():
             return _list_queues(state, query)
 
@@ -105,6 +106,13 @@ def is_unindexed(state: State, receive: Receive, next_id: int) -> bool:
     if queue is None or filter_index is None:
         return False
     return filter_indexes.end_of_indexed(state, queue, filter_index) < next_id
+
+
+def _info_with_batch(state: State, queue: Queue) -> QueueInfo:
+    info = _info_with_filter_indexes(state, queue)
+    if read_level(state) >= BATCH_STARTS_LEVEL:
+        return QueueInfoWithBatch(**msgspec.structs.asdict(info), batch_start=batch_starts.read(state, queue))
+    return info
 
 
 def _info(state: State, queue: Queue) -> QueueInfo:

@@ -5,6 +5,7 @@ import msgspec
 from trimaran.storage import keys, records
 from trimaran.storage.levels import (
     BALANCES_LEVEL,
+    BATCH_STARTS_LEVEL,
     DEAD_LETTER_RIGHTS_LEVEL,
     REFERENCES_LEVEL,
     SEQUENCE_NUMBERS_LEVEL,
@@ -16,10 +17,10 @@ from trimaran.storage.limits import REFERENCES_AT_ONCE_MAX
 from trimaran.storage.lookup import find_migration
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.levels import AdoptMigration, CurrentLevel, RaiseLevel
-from trimaran.storage.records import Migration
+from trimaran.storage.records import Migration, Queue
 from trimaran.storage.rules.quotas import follow_successors
 from trimaran.storage.rules.references import build_index
-from trimaran.storage.work import ledgers
+from trimaran.storage.work import batch_starts, ledgers
 from trimaran.storage.work.authorities import keep_old_dead_letter_queues
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -37,10 +38,14 @@ def raise_level(work: UnitOfWork, operation: RaiseLevel) -> CurrentLevel:
         if level < SEQUENCE_NUMBERS_LEVEL <= operation.level and work.state.get(keys.SHARD_KEY) is not None:
             work.state.put(keys.SEQUENCE_TIME_KEY, keys.u64(work.now_ms))
         if level < BALANCES_LEVEL <= operation.level:
-            _start_ledgers(work)
+            for queue in _all_queues(work):
+                ledgers.start(work.state, queue)
         if level < DEAD_LETTER_RIGHTS_LEVEL <= operation.level:
             keep_old_dead_letter_queues(work.state)
         work.state.put(keys.LEVEL_KEY, keys.u32(operation.level))
+        if level < BATCH_STARTS_LEVEL <= operation.level:
+            for queue in _all_queues(work):
+                batch_starts.begin(work.state, queue)
         if level < REFERENCES_LEVEL <= operation.level:
             build_index(work, b"", b"", REFERENCES_AT_ONCE_MAX)
         if level < SUCCESSOR_QUOTAS_LEVEL and work.state.first(keys.SUCCESSORS) is not None:
@@ -50,9 +55,9 @@ def raise_level(work: UnitOfWork, operation: RaiseLevel) -> CurrentLevel:
     return CurrentLevel(level)
 
 
-def _start_ledgers(work: UnitOfWork) -> None:
-    for stored in [records.decode_queue(record) for _, record in work.state.scan(b"n")]:
-        ledgers.start(work.state, work.cached_queue(stored.name) or stored)
+def _all_queues(work: UnitOfWork) -> list[Queue]:
+    stored = [records.decode_queue(record) for _, record in work.state.scan(b"n")]
+    return [work.cached_queue(each.name) or each for each in stored]
 
 
 def adopt_migration(work: UnitOfWork, operation: AdoptMigration) -> Done:

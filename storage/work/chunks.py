@@ -13,7 +13,7 @@ from trimaran.storage import keys
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.levels import LIFETIMES_LEVEL, WORK_WARNINGS_LEVEL
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
-from trimaran.storage.work import bitmaps, history, lifetimes, losses, origins, splits, workflow_steps
+from trimaran.storage.work import batch_starts, bitmaps, history, lifetimes, losses, origins, splits, workflow_steps
 from trimaran.storage.work.interfaces import Work
 from trimaran.storage.work.segments import NO_MESSAGES, Tally, message_sizes, tally
 
@@ -106,6 +106,8 @@ class OpenChunk:
         is_lost = event in (history.EXPIRED, history.DROPPED) and segment.due_ms != DEAD
         if is_lost and self.work.level >= WORK_WARNINGS_LEVEL:
             losses.add(self.work.state, self.queue, segment.count, self.work.now_ms)
+        if segment.due_ms == DEAD and event in (history.EXPIRED, history.CANCELLED):
+            batch_starts.note_removed_dead(self.work.state, self.queue, self.id + segment.first, segment.count, event)
         self.queue.bytes -= sum(message_sizes(self.record, segment.first, segment.count))
         if self.work.removed is not None and event != history.MOVED:
             origin = origins.of_segment(self.work.state, self.queue, self.id, self.record, segment)

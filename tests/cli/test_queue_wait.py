@@ -36,6 +36,10 @@ def test_queues_wait_distinguishes_success_from_dead_letters_and_a_timeout(clien
     client.queue(holder).redrive()
     rows.receive_batch()[0].ack()
     assert run(["queues", "wait", "rows"]) == 0
+    rows.send("late row", ttl=1)
+    client.advance_time(2)
+    assert run(["queues", "wait", "rows"]) == 6
+    assert "1 expired" in capsys.readouterr().out
     assert run(["queues", "wait", "rowz"]) == 1
     assert 'Did you mean "rows"' in capsys.readouterr().err
 

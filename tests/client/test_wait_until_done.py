@@ -78,7 +78,7 @@ async def test_wait_counts_only_the_queues_own_dead_letters_wherever_they_are(cl
     assert (outcome.succeeded, outcome.dead, outcome.dead_in) == (False, 3, {"q": 1, "dead": 2})
     await queue.retry(1)
     await dead.retry(2)
-    await dead.cancel(3)
+    await dead.retry(3)
     await ack(queue)
     assert (await queue.wait_until_done()).succeeded
 
@@ -145,21 +145,61 @@ async def test_wait_notices_a_retry_between_its_requests(client: AsyncClient, mo
     await assert_unfinished(queue, "1 ready")
 
 
-@pytest.mark.parametrize("loss", ["expired", "dropped", "purged"])
-async def test_wait_reports_messages_that_were_lost_meanwhile(node: Gateway, client: AsyncClient, loss):
+@pytest.mark.parametrize("is_early", [True, False])
+@pytest.mark.parametrize("loss", ["expired", "dropped", "purged", "cancelled"])
+async def test_wait_reports_the_losses_of_the_latest_batch_only(node: Gateway, client: AsyncClient, loss, is_early):
     queue = await client.queue("q").create(messages_max=1, overflow="drop_oldest")
     await queue.send("a", ttl=60)
-    waiting = await begin_wait(queue)
+    waiting = await begin_wait(queue) if is_early else queue.wait_until_done(0)
     if loss == "expired":
         node.client.pass_time(61_000)
     elif loss == "dropped":
         await queue.send("b")
         await ack(queue)
     else:
-        await queue.purge()
+        await (queue.purge() if loss == "purged" else queue.cancel(1))
     outcome = await waiting
     assert (outcome.succeeded, outcome.dead, getattr(outcome, loss)) == (False, 0, 1)
+    assert await queue.wait_until_done() == outcome
+    await queue.send("the next batch")
+    await ack(queue)
     assert (await queue.wait_until_done()).succeeded
+
+
+@pytest.mark.parametrize("holder", ["q", "dead"])
+@pytest.mark.parametrize("is_corrected", [True, False])
+async def test_wait_accepts_a_deleted_dead_letter_only_after_a_later_batch(client: AsyncClient, holder, is_corrected):
+    await client.queue("dead").create()
+    queue = await client.queue("q").create(dead_letter_queue=None if holder == "q" else holder)
+    await fail(queue, "wrong")
+    if is_corrected:
+        await queue.send("right")
+    await client.queue(holder).cancel(1)
+    await ack(queue)
+    assert (await queue.wait_until_done()).succeeded == is_corrected
+
+
+@pytest.mark.parametrize("arrival", ["retry", "transaction", "duplicate"])
+async def test_wait_remembers_a_loss_when_no_new_work_enters_the_queue(client: AsyncClient, arrival):
+    dead = await client.queue("dead").create()
+    queue = await client.queue("q").create(dead_letter_queue="dead")
+    await queue.send("lost")
+    await queue.send("b", dedup_id="b")
+    await queue.cancel(1)
+    (message,) = await queue.receive_batch()
+    if arrival == "retry":
+        await message.dead_letter()
+        await dead.retry(1)
+    elif arrival == "transaction":
+        steps = {"acks": [{"queue": "q", "receipts": [message.receipt]}]}
+        await client.request(
+            "POST", "/v1/transactions", steps | {"sends": [{"queue": "q", "messages": [{"body": ""}]}]}
+        )
+    else:
+        await message.ack()
+        await queue.send("b", dedup_id="b")
+    await ack(queue)
+    assert (await queue.wait_until_done()).cancelled == 1
 
 
 @pytest.mark.parametrize("is_purged", [True, False])
@@ -174,7 +214,7 @@ async def test_wait_is_no_success_if_new_dead_letters_vanish(client: AsyncClient
     await ack(queue)
     outcome = await watch.poll()
     assert (outcome.succeeded, outcome.dead, outcome.dead_removed) == (not is_purged, 0, int(is_purged))
-    assert (await queue.wait_until_done()).succeeded
+    assert await queue.wait_until_done() == outcome
 
 
 async def test_wait_fails_if_the_queue_is_replaced(node: Gateway, client: AsyncClient):

@@ -15,6 +15,7 @@ from trimaran.cli.terminal.output import CommandError, Exit, print_line, print_s
 from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.common.advice import with_name_as_argument
+from trimaran.common.balances import LOSS_CAUSES
 from trimaran.storage.base.wording import counted
 lazy from trimaran.client.queue_watch import QueueOutcome, QueueProgress, QueueWatch
 
@@ -46,8 +47,9 @@ def wait(
     The access key needs the role monitor on the queue, and viewer on its dead-letter queue. Redrives and workflows of
     queues that the key may not see are not waited for.
 
-    Exit code 6: the queue has dead letters, in itself or in its dead-letter queue, or messages expired, were dropped,
-    were purged, or were dead-lettered and removed during the wait. Exit code 7: the timeout has passed.
+    Exit code 6: the queue has dead letters, in itself or in its dead-letter queue, or a message of the latest batch has
+    expired, or was dropped, deleted or purged. A batch begins when a message enters a queue that is done. Exit code 7:
+    the timeout has passed.
     """
     path = path_of("queue", queue)
     client = connect(retry_timeout_s=RETRY_TIMEOUT_S)
@@ -99,17 +101,13 @@ class _Display:
 
 
 def _print_outcome(queue: str, outcome: QueueOutcome) -> None:
-    losses = {
-        "expired": outcome.expired,
-        "dropped": outcome.dropped,
-        "purged": outcome.purged,
-        "dead-lettered and then removed": outcome.dead_removed,
-    }
-    for event, count in losses.items():
-        if count:
-            print_line(f"{event} during the wait: {counted(count, 'message')}")
-    letters = counted(outcome.dead, "dead letter") if outcome.dead else "no dead letters"
-    print_line(f"queue {printable(queue)} is done, with {letters}")
+    causes = {cause: getattr(outcome, cause) for cause in LOSS_CAUSES}
+    causes["dead-lettered and then removed"] = outcome.dead_removed
+    results = [counted(outcome.dead, "dead letter") if outcome.dead else "no dead letters"]
+    if total := sum(causes.values()):
+        details = ", ".join(f"{count:,} {cause}" for cause, count in causes.items() if count)
+        results.append(f"{counted(total, 'lost message')} ({details})")
+    print_line(f"queue {printable(queue)} is done, with {' and '.join(results)}")
     for holder in outcome.dead_in:
         selection = "--state dead" if holder == queue else f"--source={queue}"
         print_line(with_name_as_argument(f"List them: trimaran message list {holder} {selection}", holder))

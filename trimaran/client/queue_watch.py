@@ -12,6 +12,7 @@ from trimaran.client.leases import now_s
 from trimaran.client.nodes import Nodes
 from trimaran.client.options import Duration, milliseconds
 from trimaran.client.pending_work import PendingWork, read_queue
+from trimaran.common.balances import LOSS_CAUSES, lost
 
 FIRST_PAUSE_S = 0.02
 PAUSE_S_MAX = 1.0
@@ -57,16 +58,20 @@ class QueueProgress:
 
 @dataclass(frozen=True)
 class QueueOutcome:
-    """How the work of a queue has ended.
+    """How a queue's latest batch has ended.
+
+    A batch begins when a message enters a queue that has no ready, leased or delayed message. Losses count from the
+    start of the batch that was the latest when the wait began.
 
     Attributes:
-        dead: The number of the queue's dead letters, including those from before the wait.
+        dead: The number of the queue's dead letters, including those of earlier batches.
         dead_in: That number for each queue that holds some: the queue itself, or its dead-letter queue.
-        dead_removed: The number of messages that moved to the dead-letter queue during the wait, and have since
-            left it without returning.
-        expired: The number of messages that expired during the wait.
-        dropped: The number of messages that were dropped during the wait, because the queue was full.
-        purged: The number of messages that were purged during the wait.
+        dead_removed: The number of messages that moved to the dead-letter queue, and have since left it without
+            returning.
+        expired: The number of messages that were deleted at the end of their lifetime.
+        dropped: The number of messages that were dropped, because the queue was full.
+        purged: The number of messages that were purged.
+        cancelled: The number of messages that were cancelled or deleted.
     """
 
     dead: int
@@ -75,11 +80,12 @@ class QueueOutcome:
     expired: int
     dropped: int
     purged: int
+    cancelled: int = 0
 
     @property
     def succeeded(self) -> bool:
-        """Whether there is no dead letter, and no message was lost during the wait."""
-        return not (self.dead or self.dead_removed or self.expired or self.dropped or self.purged)
+        """Whether there is no dead letter, and every message of the batch has left by an ack or a move."""
+        return not (self.dead or self.dead_removed or lost(vars(self)))
 
 
 class QueueWatch:
@@ -137,14 +143,15 @@ class QueueWatch:
         again = await self._read()
         if any(again[name] != info[name] for name in _STATE):
             return self._progress("")
-        moved_away = min(self._increase("given_up"), self._increase("moved_out")) - self._increase("moved_in")
+        # Below level 14, a queue does not know where its batch began, so losses count from the first poll.
+        before = self._first["balance"].get("before_batch") or _counters(self._first)
+        batch = {name: count - before[name] for name, count in _counters(info).items() if name in before}
+        moved_away = min(batch["given_up"], batch["moved_out"]) - batch["moved_in"]
         return QueueOutcome(
             dead=sum(dead_in.values()),
             dead_in={name: count for name, count in dead_in.items() if count},
             dead_removed=max(0, moved_away - dead_in.get(letters_in or "", 0)),
-            expired=self._increase("expired"),
-            dropped=self._increase("dropped"),
-            purged=self._increase("purged"),
+            **{cause: batch[cause] for cause in LOSS_CAUSES},
         )
 
     async def _read(self) -> dict[str, Any]:
@@ -161,9 +168,6 @@ class QueueWatch:
             self._samples.popleft()
         return info
 
-    def _increase(self, counter: str) -> int:
-        return int(self._latest["counts"].get(counter, 0) - self._first["counts"].get(counter, 0))
-
     def _progress(self, waiting_for: str) -> QueueProgress:
         if waiting_for:  # A standstill says nothing about the rate after it.
             self._samples = deque([self._samples[-1]])
@@ -171,7 +175,7 @@ class QueueWatch:
         latest_s, left = self._samples[-1]
         seconds_left = left * (latest_s - earlier_s) / (earlier - left) if left < earlier else None
         info = self._latest
-        acked = self._increase("acked")
+        acked = info["counts"]["acked"] - self._first["counts"]["acked"]
         return QueueProgress(info["ready"], info["leased"], info["delayed"], acked, seconds_left, waiting_for)
 
     async def _obstacle(self, info: dict[str, Any]) -> str:
@@ -210,3 +214,7 @@ class QueueWatch:
                 denied.status, denied.problem | {"title": title, "detail": "", "remedy": remedy}
             ) from None
         return count
+
+
+def _counters(info: dict[str, Any]) -> dict[str, int]:
+    return {**info["counts"], **info["balance"]["left_by"]}

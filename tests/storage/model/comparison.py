@@ -49,7 +49,14 @@ from trimaran.storage.operations.owners import ListOwners
 from trimaran.storage.operations.publish import Publish, Published, Target
 from trimaran.storage.operations.push.commands import ConfirmHttpSubscription, PutHttpSubscription
 from trimaran.storage.operations.push.queries import GetPushVersion, ListOrigins, ListPushTargets
-from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo, QueueInfoWithLedger, QueueList
+from trimaran.storage.operations.queues import (
+    GetQueue,
+    ListQueues,
+    QueueInfo,
+    QueueInfoWithBatch,
+    QueueInfoWithLedger,
+    QueueList,
+)
 from trimaran.storage.operations.receive import MessageMetadata, Receive, Received
 from trimaran.storage.operations.redrive import ListRedrives, RedriveTasks
 from trimaran.storage.operations.references import ListDependents
@@ -359,7 +366,11 @@ class ModelComparison(RuleBasedStateMachine):
         if isinstance(info, QueueInfoWithLedger):
             assert Counter(info.ledger.entered(info.counts)) == queue.arrivals
             assert Counter(info.ledger.left(info.counts)) == queue.departures
-            info = QueueInfo(*msgspec.structs.astuple(info)[:-1])
+            assert isinstance(info, QueueInfoWithBatch) == (self.model.level >= 14)
+            if isinstance(info, QueueInfoWithBatch):
+                marked = Counter(msgspec.structs.asdict(info.batch_start))
+                assert marked == queue.before_batch + Counter(old_dead_id=queue.old_dead_id)
+            info = QueueInfo(*msgspec.structs.astuple(info)[: len(QueueInfo.__struct_fields__)])
         assert msgspec.structs.replace(info, filter_indexes=[], oldest_ms=0) == QueueInfo(
             name,
             queue.settings,

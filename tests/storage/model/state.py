@@ -133,6 +133,9 @@ class Queue:
     arrivals: Counter[str] = field(default_factory=Counter)
     departures: Counter[str] = field(default_factory=Counter)
     """The messages that have entered and left, by the causes of the queue's balance."""
+    before_batch: Counter[str] = field(default_factory=Counter)
+    """Its losses, dead letters and moves before its latest batch."""
+    old_dead_id: int = 0
     ended: dict[int, tuple[str, int, str]] = field(default_factory=dict)
     """The final state of each removed message, with its time and reason."""
     skipped: list[range] = field(default_factory=list)
@@ -166,6 +169,15 @@ class Queue:
         gain += self.counts.expired - self.departures["expired"]
         self.departures["expired"] = self.counts.expired
         (self.arrivals if gain > 0 else self.departures)["before_upgrade"] = abs(gain)
+
+    @property
+    def is_done(self) -> bool:
+        return all(message.state == "dead" for message in self.messages)
+
+    def begin_batch(self) -> None:
+        self.before_batch = self.departures + Counter(given_up=self.counts.given_up, moved_in=self.arrivals["moved_in"])
+        del self.before_batch["acked"], self.before_batch["before_upgrade"]
+        self.old_dead_id = self.next_id if self.count("dead") else 0
 
     def count(self, state: str) -> int:
         return sum(message.state == state for message in self.messages)
