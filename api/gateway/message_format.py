@@ -12,7 +12,7 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.gateway.message_options import Delay, OptionsIn, OptionsOut, Priority, options_out
 from trimaran.api.gateway.number_attributes import is_number, is_rounded, parse_number
 from trimaran.api.gateway.tracing import TRACEPARENT, Trace, derived_attributes
-from trimaran.api.http.fields import Count, Id, Time, describe
+from trimaran.api.http.fields import Count, Id, RoutingKey, Time, describe
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import RequestBody
 from trimaran.api.http.times import timestamp
@@ -104,6 +104,22 @@ class PackedMessageIn(OptionsIn):
     attribute_types: dict[str, str] | UnsetType = UNSET
 
 
+class PublicationIn(MessageIn):
+    """A message with a routing key. A topic matches it with its subscriptions' patterns, and a queue only stores it."""
+
+    routing_key: RoutingKey = ""
+
+    def members(self) -> int:
+        """Count the message's fields and the routing key. Counting an absent one could hide a repeated member."""
+        return bool(self.routing_key) + MessageIn.members(self)
+
+
+class PackedPublicationIn(PackedMessageIn):
+    """A message with a routing key, in MessagePack."""
+
+    routing_key: RoutingKey = ""
+
+
 class ExpectedMessage(RequestBody):
     """The values that a message must have. `due` is null for a message that is not delayed."""
 
@@ -166,6 +182,10 @@ class ListedOut(MessageOut):
     attempts: Count
     due: Time | None
     timestamp: Time
+    ttl_ms: NotRequired[Annotated[int, describe("The length of its own lifetime, also while it is a dead letter.")]]
+    attribute_texts: NotRequired[
+        Annotated[dict[str, str], describe("Numbers in `attributes` as they were sent, if that differs: 12.50.")]
+    ]
     last_delivered: NotRequired[Time]
     consumer: NotRequired[Annotated[str, describe("The consumer of the latest delivery.")]]
     damaged: NotRequired[Annotated[bool, describe("True if every copy is corrupt. Body and attributes are withheld.")]]
@@ -341,7 +361,7 @@ def _opened(data: bytes) -> int:
     return data.count(b"[") + data.count(b"{")
 
 
-def listed_message(listed: MessageInfo, stored: StoredMessage, *, raw: bool) -> dict[str, Any]:
+def listed_message(listed: MessageInfo, stored: StoredMessage, *, raw: bool, ttl_ms: int = 0) -> dict[str, Any]:
     """Return a message and its state as response fields."""
     out = {
         "message_id": listed.message_id,
@@ -352,6 +372,12 @@ def listed_message(listed: MessageInfo, stored: StoredMessage, *, raw: bool) -> 
         "timestamp": timestamp(listed.sent_ms),
         **options_out(listed.about),
     }
+    if ttl_ms:
+        out["ttl_ms"] = ttl_ms
+    if "attribute_types" in out:
+        types = decode_properties(stored.properties).types
+        if texts := {name: each.text for name, each in types.items() if each.text}:
+            out["attribute_texts"] = texts
     if listed.last_ms:
         out["last_delivered"] = timestamp(listed.last_ms)
     if listed.consumer:

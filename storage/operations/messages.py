@@ -3,6 +3,7 @@
 import msgspec
 
 from trimaran.storage.instants import Instant
+from trimaran.storage.levels import LISTED_LIFETIMES_LEVEL
 from trimaran.storage.limits import (
     HOLD_MS_MAX,
     ID_END,
@@ -126,6 +127,15 @@ class GetSender(Returns["MessageSender"], frozen=True, tag=263):
     message_id: int
     successor: str = ""
     """A key that counts as the sender if it has succeeded the sender."""
+
+
+class GetLifetimes(Returns["Lifetimes"], frozen=True, tag=293):
+    """Get the lengths of messages' own times to live, whether running or suspended."""
+
+    traits = Traits(Right.READ, Scope.QUEUE, level=LISTED_LIFETIMES_LEVEL)
+
+    queue: str
+    message_ids: list[int]
 
 
 class AwaitCompletion(Returns["MessageStatus"], frozen=True, tag=56):
@@ -261,8 +271,23 @@ class Reasons(msgspec.Struct, array_like=True, frozen=True, tag=36):
     reasons: list[Reason]
 
 
+class Lifetimes(msgspec.Struct, array_like=True, frozen=True, tag=293):
+    """The times to live by message id. A message without one is omitted. The result is undefined for a removed one."""
+
+    ttls_ms: dict[int, int]
+
+
 MessageOperation = ChangeMessage | CancelMessage
-MessageQuery = Browse | GetMessage | FindMessages | GetHistory | ExplainMessage | AwaitCompletion | GetSender
+MessageQuery = (
+    Browse | GetMessage | FindMessages | GetHistory | ExplainMessage | AwaitCompletion | GetSender | GetLifetimes
+)
 MessageOutcome = (
-    MessageList | MessageWithTraceback | MessageHistory | HistoryWithTraceback | Reasons | MessageStatus | MessageSender
+    MessageList
+    | MessageWithTraceback
+    | MessageHistory
+    | HistoryWithTraceback
+    | Reasons
+    | MessageStatus
+    | MessageSender
+    | Lifetimes
 )

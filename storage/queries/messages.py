@@ -16,8 +16,10 @@ from trimaran.storage.operations.messages import (
     ExplainMessage,
     FindMessages,
     GetHistory,
+    GetLifetimes,
     GetMessage,
     GetSender,
+    Lifetimes,
     MessageInfo,
     MessageList,
     MessageQuery,
@@ -53,6 +55,10 @@ def answer(state: State, query: MessageQuery) -> tuple[Outcome, bytes]:
             if not 0 <= query.message_id < ID_END:
                 return Refused(MALFORMED), b""
             return final_states.sender_of(state, query), b""
+        case GetLifetimes():
+            if len(query.message_ids) > BATCH_MESSAGES_MAX or not all(0 <= n < ID_END for n in query.message_ids):
+                return Refused(MALFORMED), b""
+            return _lifetimes(state, query), b""
         case AwaitCompletion():
             if not 0 <= query.message_id < ID_END or len(query.key.encode()) > KEY_BYTES_MAX:
                 return Refused(MALFORMED), b""
@@ -101,6 +107,24 @@ def message_info(chunk_id: int, chunk: Chunk, segment: Segment, position: int) -
         segment.consumer,
         metadata_of(chunk, segment, position),
     )
+
+
+def _lifetimes(state: State, query: GetLifetimes) -> Lifetimes | Refused:
+    queue = find_queue(state, query.queue)
+    if queue is None:
+        return Refused(QUEUE_NOT_FOUND)
+    chunks: dict[bytes, int] = {}
+    ttls_ms = {}
+    for message_id in query.message_ids:
+        # Chunks do not overlap, so the key suffices. Decoding a large chunk for each message would take long.
+        if found := state.floor(keys.chunk_prefix(queue.number), keys.u64(message_id)):
+            key = keys.lifetime_key(queue.number, keys.read_u64(found[0][5:]))
+            if key not in chunks:
+                record = state.get(key)
+                chunks[key] = 0 if record is None else records.decode_lifetime(record).ttl_ms
+            if chunks[key]:
+                ttls_ms[message_id] = chunks[key]
+    return Lifetimes(ttls_ms)
 
 
 def keyed_after(state: State, queue: Queue, key: str, after: int) -> Iterator[tuple[int, Chunk, Segment]]:

@@ -18,6 +18,7 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.management.actions import action
 from trimaran.api.management.calls import Call
 from trimaran.api.management.parameters import between
+from trimaran.api.native.messages.lifetimes import ttls_of
 from trimaran.api.native.messages.tasks import Summary, add_retry, summaries_in
 from trimaran.api.native.overview.queue_table import visible_queues
 from trimaran.api.openapi.examples import Example
@@ -149,11 +150,12 @@ async def browse_messages(
     for _ in range(QUERIES_MAX):
         page, block = await call.submit(wanted)
         bodies = messages_in(block, len(page.messages)) if block else repeat(None)
+        ttls_ms = await ttls_of(call, queue, [each.info for each in page.messages if full])
         for each, stored in zip(summaries_in(page), bodies, strict=False):
             if not scans_all or state_of(each) == "dead":
                 found.append(_summary(*each))
                 if stored is not None:
-                    found[-1].message = await _whole_message(each, stored, raw=call.is_binary)
+                    found[-1].message = await _whole_message(each, stored, ttls_ms, raw=call.is_binary)
         size += len(block)
         has_all = not (after_ms or after_id) and len(found) == page.total
         resume = None if has_all else page.resume
@@ -193,12 +195,12 @@ def _summary(found: MessageSummary, task: TaskSummary) -> SummaryOut:
     return out
 
 
-async def _whole_message(summary: Summary, stored: StoredMessage, *, raw: bool) -> Any:
+async def _whole_message(summary: Summary, stored: StoredMessage, ttls_ms: dict[int, int], *, raw: bool) -> Any:
     """Return a message as the route `messages` lists it. A large one is returned as encoded JSON."""
     if time_slice.is_used_up():
         await time_slice.wait_for_next()
     found, task = summary
-    message = listed_message(found.info, stored, raw=raw)
+    message = listed_message(found.info, stored, raw=raw, ttl_ms=ttls_ms.get(found.info.message_id, 0))
     if task.name:
         message["task"] = task.name
         message["task_arguments"] = task.arguments

@@ -34,6 +34,7 @@ from trimaran.api.management.parameters import AfterId, Limit, WaitMs, between
 from trimaran.api.management.plans import Plan
 from trimaran.api.native.messages.failures import failure_type, reads_failures
 from trimaran.api.native.messages.final_states import final_state_out, not_found, redact
+from trimaran.api.native.messages.lifetimes import ttls_of
 from trimaran.api.native.messages.pushed import FailedResponseOut, failed_response_of, webhook_id_of
 from trimaran.api.native.messages.tasks import add_tasks, task_of
 from trimaran.api.native.problems.interruptions import stopped_resources
@@ -145,7 +146,11 @@ async def list_messages(
     page, block = await call.submit(operation)
     raw = call.is_binary
     bodies = list(messages_in(block, len(page.messages)))
-    messages = [listed_message(listed, stored, raw=raw) for listed, stored in zip(page.messages, bodies, strict=True)]
+    ttls_ms = await ttls_of(call, queue, page.messages)
+    messages = [
+        listed_message(listed, stored, raw=raw, ttl_ms=ttls_ms.get(listed.message_id, 0))
+        for listed, stored in zip(page.messages, bodies, strict=True)
+    ]
     await add_tasks(call, queue, messages, bodies)
     is_large = len(block) > INLINE_BYTES and not raw
     return await encode_list("messages", messages) if is_large else {"messages": cast("list[ListedOut]", messages)}
@@ -156,7 +161,8 @@ async def get_message(call: Call, queue: str, message_id: int) -> ListedOut | ms
     """Get a message in any state, without leasing it."""
     page, block = await call.submit(GetMessage(queue, message_id), as_problem=_not_found(call, queue))
     (stored,) = messages_in(block, 1)
-    message = listed_message(page.messages[0], stored, raw=call.is_binary)
+    ttl_ms = (await ttls_of(call, queue, page.messages)).get(message_id, 0)
+    message = listed_message(page.messages[0], stored, raw=call.is_binary, ttl_ms=ttl_ms)
     await add_tasks(call, queue, [message], [stored])
     if isinstance(page, MessageWithTraceback):
         message["traceback"] = page.traceback

@@ -8,7 +8,14 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.gateway.batcher import SendPart
-from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn, encode_message
+from trimaran.api.gateway.message_format import (
+    Batch,
+    MessageIn,
+    PackedMessageIn,
+    PackedPublicationIn,
+    PublicationIn,
+    encode_message,
+)
 from trimaran.api.gateway.message_options import has_options, read_runs
 from trimaran.api.gateway.submit import ENVELOPE_BYTES, Submit, submit
 from trimaran.api.gateway.tracing import Trace, trace_of
@@ -35,23 +42,23 @@ options.
 """
 
 
-class SendIn(MessageIn):
+class SendIn(PublicationIn):
     """One message, or a list of messages."""
 
     encoded_bytes_max = OPERATION_BYTES_MAX
-    messages: Batch[MessageIn] | UnsetType = UNSET
+    messages: Batch[PublicationIn] | UnsetType = UNSET
 
     def members(self) -> int:
         """Count the list and the fields of its messages."""
         if self.messages is UNSET:
-            return MessageIn.members(self)
+            return PublicationIn.members(self)
         return 1 + sum([message.members() for message in self.messages])
 
 
-class PackedSendIn(PackedMessageIn):
+class PackedSendIn(PackedPublicationIn):
     """One message, or a list of messages, in MessagePack."""
 
-    messages: Batch[PackedMessageIn] | UnsetType = UNSET
+    messages: Batch[PackedPublicationIn] | UnsetType = UNSET
 
 
 class SentMessageOut(msgspec.Struct):
@@ -104,7 +111,7 @@ def batch_of(params: SendIn | PackedSendIn) -> tuple[Sequence[MessageIn | Packed
     """Return the request's messages, and the template of their JSON paths. Raises `Problem`."""
     if params.messages is UNSET:
         return [params], "$"
-    if msgspec.structs.astuple(params).count(UNSET) < len(params.__struct_fields__) - 1:
+    if params.routing_key or msgspec.structs.astuple(params).count(UNSET) < len(params.__struct_fields__) - 2:
         raise invalid(
             "$.messages", "cannot be combined with the fields of a single message", "Put every message into the list."
         )
@@ -121,7 +128,7 @@ def part_of(
     if len(batch) > REQUEST_MESSAGES_MAX:
         return None
     if len(batch) == 1 and not has_options(batch[0]):  # the common case
-        return SendPart(queue, [encode_message(batch[0], "$", "", trace)], [], key)
+        return SendPart(queue, [encode_message(batch[0], "$", getattr(batch[0], "routing_key", ""), trace)], [], key)
     places = _places("$", len(batch))  # an invalid request runs alone, and gets its exact error then
     part = SendPart(queue, _encode_all(batch, places, trace), read_runs(batch, places), key)
     if part.runs and len(batch) > 1:
@@ -154,7 +161,10 @@ async def encode_batch(
 def _encode_all(
     batch: Sequence[MessageIn | PackedMessageIn], places: Sequence[str], trace: Trace | None
 ) -> list[tuple[bytes, bytes]]:
-    return [encode_message(message, place, "", trace) for message, place in zip(batch, places, strict=False)]
+    return [
+        encode_message(message, place, getattr(message, "routing_key", ""), trace)
+        for message, place in zip(batch, places, strict=False)
+    ]
 
 
 @lru_cache(maxsize=32)
