@@ -1,8 +1,10 @@
 """`trimaran message`: inspects, changes and deletes individual messages."""
 
+import sys
 from collections.abc import Iterator
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 from urllib.parse import urlencode
+lazy import tempfile
 
 from cyclopts import App, Parameter, validators
 
@@ -37,6 +39,7 @@ from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.streams import has_reader
 from trimaran.storage.base.wording import counted
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
+lazy from trimaran.cli.load.exported_table import write_table
 
 _BROWSE_MAX = 200
 """The largest page of the route `browse`."""
@@ -72,6 +75,9 @@ def list_(
     source: Source = None,
     after: Annotated[int, Parameter(validator=validators.Number(gte=0), help="Only ids above this one.")] = 0,
     max_: Max = None,
+    format_: Annotated[
+        Literal["csv"] | None, Parameter(name="--format", help="List the rows of a table as CSV, with their reasons.")
+    ] = None,
     json: bool,
 ) -> Exit:
     """List messages, ordered by id. With --state, leased and delayed messages are ordered by their due time.
@@ -80,6 +86,7 @@ def list_(
     trimaran message list orders
     trimaran message list orders --task shop.charge_card --state retrying
     trimaran message list orders --key order-7 --json | jq .message_id
+    trimaran message list rows-dead --format csv > failed.csv
     ```
 
     With --json, the command prints one line for each message.
@@ -87,6 +94,8 @@ def list_(
     filters = read_filters(state=state, task=task, source=source)
     if filters and (after or key is not None):
         raise UsageError(f"--key and --after cannot be combined with {FILTER_FLAGS}")
+    if format_ and json:
+        raise UsageError("give either --format or --json")
     client = connect()
     page_size = BATCH_MESSAGES_MAX if max_ is None else min(max_ + 1, BATCH_MESSAGES_MAX)
     if filters:
@@ -97,6 +106,9 @@ def list_(
     def advice(last: ListedOut) -> str:
         return "raise --max" if filters else f"raise --max, or continue with --after {last['message_id']}"
 
+    if format_:
+        _print_table(up_to(listed, max_, advice))
+        return Exit.DONE
     found = 0
     for each in up_to(listed, max_, advice):
         if json:
@@ -107,6 +119,18 @@ def list_(
     if not found and not json:
         print_line(f"queue {printable(queue)} has no such message")
     return Exit.DONE
+
+
+def _print_table(messages: Iterator[ListedOut]) -> None:
+    """Print all rows as CSV, or none. Excel needs the byte order mark to read UTF-8."""
+    with tempfile.TemporaryFile("w+", encoding="utf-8-sig", newline="") as table:
+        write_table(messages, table)
+        table.seek(0)
+        if sys.stdout.isatty():
+            for line in table:
+                print_line(printable(line.rstrip("\r\n")))
+        else:
+            sys.stdout.buffer.writelines(table.buffer)
 
 
 def _list_by_id(client: Client, queue: str, key: str | None, after: int, page_size: int) -> Iterator[ListedOut]:

@@ -1,5 +1,6 @@
 """The flags of `trimaran message` that select messages, and the retry or deletion of all messages that match."""
 
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from typing import Annotated, Any, Literal
@@ -9,6 +10,7 @@ from cyclopts import Parameter
 from trimaran.api.responses import MatchingOut, QueueOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_line, print_stderr, printable
+from trimaran.cli.terminal.progress import Progress
 from trimaran.cli.terminal.prompt import confirm
 from trimaran.cli.terminal.runner import Result
 
@@ -54,7 +56,7 @@ def change_matching(
     failed = Counter[str]()
     if not (yes or dry_run):
         counted = Counter[str]()
-        for part in _request_in_batches(client, path, params | {"dry_run": True}):
+        for part in _request_in_batches(client, path, params | {"dry_run": True}, "counted"):
             counted.update(part["messages"])
             params["as_of"] = part["as_of"]
         if counted:
@@ -65,7 +67,9 @@ def change_matching(
             # request match nothing.
             params["last_id"] = 0
     try:
-        for part in _request_in_batches(client, path, params | {"dry_run": dry_run}):
+        for part in _request_in_batches(
+            client, path, params | {"dry_run": dry_run}, "counted" if dry_run else _PARTICIPLES[action]
+        ):
             done.update(part["messages"])
             failed.update(part["failed"])
             as_of = part["as_of"]
@@ -94,17 +98,24 @@ def _dead_letter_queue(client: Client, queue: str) -> str:
     return settings["dead_letter_queue"] or ""
 
 
-def _request_in_batches(client: Client, path: str, params: dict[str, Any]) -> Iterator[MatchingOut]:
+def _request_in_batches(client: Client, path: str, params: dict[str, Any], participle: str) -> Iterator[MatchingOut]:
     """Send a bulk request repeatedly until the node has scanned the whole queue, and yield each response.
 
-    Each request continues at the cursor that the previous response returned.
+    Each request continues at the cursor that the previous response returned. `participle` describes the progress.
     """
-    while True:
-        part = client.request("POST", path, params, returns=MatchingOut)
-        yield part
-        if part["cursor"] is None:
-            return
-        params = params | {"as_of": part["as_of"], "cursor": part["cursor"]}
+    progress = Progress(in_place=sys.stderr.isatty())
+    total = 0
+    try:
+        while True:
+            part = client.request("POST", path, params, returns=MatchingOut)
+            yield part
+            if part["cursor"] is None:
+                return
+            total += sum(part["messages"].values())
+            progress.show(f"{participle} {total:,} so far")
+            params = params | {"as_of": part["as_of"], "cursor": part["cursor"]}
+    finally:
+        progress.clear()
 
 
 def _describe(counts: Counter[str], queue: str) -> str:

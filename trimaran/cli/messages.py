@@ -102,7 +102,8 @@ def send(
     trimaran send orders --file orders.csv --format csv --group-from customer
     ```
 
-    With --json, one line for each message: its id and its time.
+    With --json, one line for each message: its id and its time. Exit code 6: the whole file was sent, but the queue has
+    lost messages meanwhile, and then run empty, so that `queues wait` will not report them.
     """
     if (body is None) == (file is None):
         raise UsageError("give either a body (- for standard input) or --file")
@@ -136,8 +137,7 @@ def send(
         named = {"group": group_from, "key": key_from, "dedup_id": dedup_id_from}
         columns = {option: name for option, name in named.items() if name is not None}
         load = LoadOptions(format_, encoding, delimiter, from_line, start_over, columns, options, header_line)
-        send_file(connect, queue, file, load, json=json)
-        return Exit.DONE
+        return send_file(connect, queue, file, load, json=json)
     request = {"messages": [as_message(read_body(body or "")) | options]}
     advice = (
         f"The message may have been stored. Before you repeat this, check: trimaran message list {printable(queue)}\n"

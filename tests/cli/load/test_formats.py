@@ -1,5 +1,7 @@
 """Tables and listings arrive in a queue with their options, or nothing is sent."""
 
+import csv
+import io
 import json
 
 import pytest
@@ -7,6 +9,8 @@ import pytest
 from tests.api.validated_requests import ask
 from tests.cli.test_files import SEND
 from tests.cli.test_input import bodies, node, queue, trimaran
+from trimaran.api.native.messages.send import SendIn
+from trimaran.cli.load import room
 from trimaran.client.codec import BodyCodec
 
 __all__ = ["node", "queue", "trimaran"]
@@ -53,20 +57,80 @@ async def test_send_file_reports_a_repeated_row_and_reads_the_header_above_from_
     assert (await bodies(node), "1 duplicate" in output, "line 5" in error) == (['{"id":"1"}'], True, True)
 
 
+TYPED = {
+    "attributes": {"n": 1.5, "ok": True, "raw": "AP8=", "price": "12.50", "big": "1" * 30},
+    "attribute_types": {"raw": "Binary", "price": "Number", "big": "Number.id"},
+}
+EVERY_OPTION = [
+    {"body_base64": "AP8=", "group": "g", "key": "k", "priority": 3, "dedup_id": "d", "unique": True} | TYPED,
+    {"body_json": {"a": 1}, "producer": "shop", "routing_key": "eu.orders", "ttl_ms": 300_000},
+    {"body": "", "delay_ms": 60_000, "ttl_ms": 5000},
+    {"body": "later", "at": "2024-01-31T08:00:00Z"},
+]
+
+
 async def test_listing_is_sent_again_once_with_everything_that_it_had(node, trimaran):
+    assert set().union(*EVERY_OPTION, ["messages"]) == set(SendIn.__struct_fields__), "Let a listing carry the option."
     await ask(node, "PATCH", "/v1/queues/q", {"dedup_window_ms": 60_000, "dedup_by": "content"})
-    typed = {"attributes": {"n": 1.5, "ok": True, "raw": "AP8="}, "attribute_types": {"raw": "Binary"}}
-    messages = [
-        {"body_base64": "AP8=", "group": "g", "key": "k", "priority": 3, "dedup_id": "d"} | typed,
-        {"body_json": {"a": 1}},
-        {"body": "", "delay_ms": 60_000},
-    ]
-    await ask(node, "POST", "/v1/queues/q/messages", {"messages": messages})
+    await ask(node, "POST", "/v1/queues/q/messages", {"messages": EVERY_OPTION})
     listing = (await trimaran("message", "list", "q", "--json"))[1].encode("utf-16")
     assert "as listed messages" in (await trimaran(*SEND, stdin=listing))[1]
-    assert "skipped 3 duplicates" in (await trimaran(*SEND, stdin=listing))[1]
+    assert "skipped 4 duplicates" in (await trimaran(*SEND, stdin=listing))[1]
     kept = [each | {"message_id": 0, "dedup_id": "", "timestamp": ""} for each in await listed(node)]
-    assert kept[:3] == kept[3:]
+    assert kept[:4] == kept[4:]
+    assert (kept[4]["attribute_texts"]["price"], kept[5]["routing_key"]) == ("12.50", "eu.orders")
+
+
+@pytest.mark.parametrize("export", ["message list dead", "message list dead --source r", "receive r"])
+async def test_exported_dead_letter_or_received_message_keeps_its_lifetime(node, trimaran, export):
+    await ask(node, "PUT", "/v1/queues/dead", {})
+    await ask(node, "PUT", "/v1/queues/r", {"dead_letter_queue": "dead"})
+    await trimaran("send", "r", "code", "--ttl", "5m")
+    if "dead" in export:
+        await dead_letter_all(node, "r")
+    await trimaran(*SEND, stdin=(await trimaran(*export.split(), "--json"))[1].encode())
+    assert [each["ttl_ms"] for each in await listed(node)] == [300_000]
+
+
+@pytest.mark.parametrize("message", EVERY_OPTION[:2], ids=["typed", "routed"])
+async def test_listing_evicts_nothing_from_a_queue_that_lacks_one_byte(node, trimaran, monkeypatch, message):
+    monkeypatch.setattr(room, "PATIENCE_S", 0)
+    await ask(node, "POST", "/v1/queues/q/messages", message)
+    size = (await ask(node, "GET", "/v1/queues/q"))["bytes"]
+    await ask(node, "PATCH", "/v1/queues/q", {"bytes_max": 2 * size - 1, "overflow": "drop_oldest"})
+    listing = (await trimaran("message", "list", "q", "--json"))[1]
+    assert "bytes_max" in (await trimaran(*SEND, stdin=listing.encode()))[2]
+
+
+async def dead_letter_all(node, name, reason="failed"):
+    received = (await ask(node, "POST", f"/v1/queues/{name}/receive", {"max": 100}))["messages"]
+    nack = {"receipts": [each["receipt"] for each in received], "give_up": True, "reason": reason}
+    await ask(node, "POST", f"/v1/queues/{name}/nack", nack)
+
+
+async def test_failed_rows_are_listed_as_csv_that_has_no_formula_and_loads_unchanged(node, trimaran):
+    cells = ["=1+1", "+49 40", "-5", "@a", "\tb", " =c", "'=d", "''007", "'tis", "007", "1" * 20, 'ö;"\n,', "", " x "]
+    table = io.StringIO()
+    csv.writer(table).writerows([["", "=sum", "2026"], *([at, cell, ""] for at, cell in enumerate(cells))])
+    await trimaran(*SEND, *CSV, "--header-line", "1", stdin=table.getvalue().encode())
+    await dead_letter_all(node, "q", "=bad\namount")
+    exported = (await trimaran("message", "list", "q", "--state", "dead", *CSV))[1]
+    rows = list(csv.reader(io.StringIO(exported.removeprefix("\ufeff"))))
+    assert not [cell for row in rows for cell in row if cell.lstrip().startswith(("=", "+", "-", "@", "00"))]
+    assert {row[-1] for row in rows[1:]} == {"'=bad\namount"}
+    saved = io.StringIO()
+    csv.writer(saved, delimiter=";").writerows(rows)
+    for text in (exported, saved.getvalue()):
+        await trimaran(*SEND, *CSV, stdin=text.encode())
+    expected = [{"": str(at), "=sum": cell, "2026": ""} for at, cell in enumerate(cells)]
+    assert list(map(json.loads, await bodies(node))) == expected * 3
+
+
+@pytest.mark.parametrize("body", ["text", '{"a": 1}', '{"b": "1"}', '{"a": "1\\r"}'])
+async def test_csv_listing_prints_nothing_if_a_message_would_not_load_unchanged(node, trimaran, body):
+    await ask(node, "POST", "/v1/queues/q/messages", {"messages": [{"body": '{"a": "1"}'}, {"body": body}]})
+    code, output, error = await trimaran("message", "list", "q", *CSV)
+    assert (code, output, "message 2" in error) == (1, "", True)
 
 
 async def test_received_and_trimmed_messages_are_no_duplicates_of_their_originals(node, trimaran):

@@ -99,8 +99,13 @@ def test_readers_refuse_damaged_input_without_crashing(read, format_):
         (",a\n,1\n", "", [{"a": "1"}]),
         (f"a,b\n1,{'x' * 200_000}", "", [{"a": "1", "b": "x" * 200_000}]),
         ("a,b\n", "", []),
+        (",a\n0,x\n,y\n", "", [{"": "0", "a": "x"}, {"": "", "a": "y"}]),
+        ('"";"a";\n"1";2,5;\n', "", [{"": "1", "a": "2,5"}]),
+        ("recall@0.5,e-mail,url\n'=1,2,3\n", "", [{"recall@0.5": "'=1", "e-mail": "2", "url": "3"}]),
+        # With a pattern that backtracks, these names would take many minutes.
+        *((f"{name}\n1", "", [{name: "1"}]) for name in ("1" * 400_000 + "x", "a@" + "a." * 200_000)),
     ],
-    ids=range(9),
+    ids=range(14),
 )
 def test_csv_of_an_unusual_shape_is_read(read, text, delimiter, records):
     assert values(read(text, format="csv", delimiter=delimiter)) == records
@@ -115,6 +120,7 @@ def test_csv_of_an_unusual_shape_is_read(read, text, delimiter, records):
         ('a,b\n"1\n1",2\n3\n', "line 4 has 1 cell"),
         ("a,b\n1,2\n1,2,\n", "line 3 has 3 cells"),
         ('a,b\n1,"2\n3,4\n', "line 2 has a quote"),
+        (",,c\n1,2,3\n", "column 2 has a value in line 2"),
         ("a,,c\n1,2,3\n", "column 2 has a value in line 2"),
         ("a,b, a\n1,2,3\n", "two columns 'a'"),
         ("a,b\n1,2\n\ufeffa,b\n", "line 3 repeats the header"),
@@ -163,7 +169,12 @@ def test_workbook_is_refused(read):
 
 
 @pytest.mark.parametrize(
-    "first_lines", ["Report,2027-01-05\n,\nid,amount", "1001,12.50", '{"a":1}', "<table><tr><td>1</td></tr>"]
+    "first_lines",
+    [
+        *("Report,2027-01-05\n,\nid,amount", "1001,12.50", '{"a":1}', "<table><tr><td>1</td></tr>"),
+        *("Ann,ann1@example.co.uk", "Ann <ann1@example.com>", "s3://bucket/1,small", "www.example.com/1"),
+        *("3F2B8C1E-9A4D-4E7B-8C21-0D5E6F7A8B9A", "2030-01-31T08:00:00.5+01:00,start", "2030-01-31 08:00:00Z"),
+    ],
 )
 def test_csv_whose_first_line_may_be_a_title_or_data_is_refused(read, first_lines):
     with pytest.raises(BadInput, match="--header-line"):

@@ -11,8 +11,10 @@ import pytest
 from tests.api.validated_requests import ask
 from tests.cli.test_files import NUMBERS, small_batches
 from tests.cli.test_input import bodies, node, queue, trimaran
-from trimaran.cli.load import progress, resume
+from trimaran import Client as BlockingClient
+from trimaran.cli.load import resume, room
 from trimaran.cli.load.journal import Journal
+from trimaran.cli.terminal import progress
 from trimaran.cli.terminal.client import Client
 
 __all__ = ["node", "queue", "small_batches", "trimaran"]
@@ -116,12 +118,69 @@ async def test_stopped_send_accepts_an_edit_only_of_lines_that_it_has_not_sent(n
     assert await bodies(node) == [*NUMBERS[:20], "edited"]
 
 
-async def test_stopped_send_to_a_purged_queue_needs_start_over(node, send, kill):
+@pytest.mark.parametrize("loss", ["queues purge q --yes", "message delete q --state all --yes"])
+async def test_stopped_send_to_a_queue_that_has_lost_messages_needs_start_over(node, trimaran, send, kill, loss):
     await kill(is_stored=True)
-    await ask(node, "POST", "/v1/queues/q/purge", {})
-    assert ("purged" in (await send())[2], await bodies(node)) == (True, [])
+    await trimaran(*loss.split())
+    assert ("--start-over" in (await send())[2], await bodies(node)) == (True, [])
     await send("--start-over")
     assert await bodies(node) == NUMBERS
+
+
+async def test_stopped_send_continues_despite_losses_from_before_it(node, trimaran, send, kill):
+    await trimaran("send", "q", "old")
+    await trimaran("message", "delete", "q", "1")
+    await kill(is_stored=True)
+    assert ((await send())[0], await bodies(node)) == (0, NUMBERS)
+
+
+def after_each_batch(monkeypatch, act):
+    post, calls = Client.post_repeatably, count(1)
+
+    def post_and_act(client, *arguments, **options):
+        response = post(client, *arguments, **options)
+        act(client, next(calls))
+        return response
+
+    monkeypatch.setattr(Client, "post_repeatably", post_and_act)
+
+
+@pytest.mark.parametrize(("loss", "codes"), [("POST purge", (6, 0)), ("DELETE messages/1", (0, 6))])
+async def test_loss_during_a_send_fails_the_send_or_the_wait(trimaran, send, monkeypatch, loss, codes):
+    method, path = loss.split()
+    after_each_batch(monkeypatch, lambda client, at: at == 1 and client.request(method, f"/v1/queues/q/{path}"))
+    code = (await send())[0]
+    await trimaran("receive", "q", "--max", "25", "--ack")
+    assert (code, (await trimaran("queues", "wait", "q"))[0]) == codes
+
+
+@pytest.mark.parametrize("overflow", ["drop_oldest", "dead_letter"])
+@pytest.mark.parametrize("limit", ["messages_max", "bytes_max"])
+async def test_send_evicts_nothing_and_continues_when_there_is_room(node, send, monkeypatch, overflow, limit):
+    monkeypatch.setattr(room, "PATIENCE_S", 0)
+    await ask(node, "PUT", "/v1/queues/dead", {})
+    await send("-a", "colour=red")
+    info = await ask(node, "GET", "/v1/queues/q")
+    size = info["bytes" if limit == "bytes_max" else "ready"]
+    await ask(node, "PATCH", "/v1/queues/q", {limit: 2 * size - 1, "overflow": overflow, "dead_letter_queue": "dead"})
+    code, _, error = await send("-a", "colour=red")
+    assert (code, limit in error, await bodies(node)) == (1, True, NUMBERS + NUMBERS[:-1])
+    await ask(node, "PATCH", "/v1/queues/q", {limit: 2 * size})
+    assert ((await send("-a", "colour=red"))[0], await bodies(node)) == (0, NUMBERS * 2)
+
+
+async def test_send_to_a_small_evicting_queue_waits_for_its_consumer(node, send, monkeypatch):
+    await ask(node, "PATCH", "/v1/queues/q", {"messages_max": 7, "overflow": "drop_oldest"})
+    consumed = []
+
+    def consume(_):
+        with BlockingClient(f"http://127.0.0.1:{node.port}") as client:
+            for message in client.queue("q").receive_batch(7):
+                consumed.append(message.body)
+                message.ack()
+
+    monkeypatch.setattr(room, "time", SimpleNamespace(monotonic=lambda: 0, sleep=consume))
+    assert ((await send())[0], consumed + await bodies(node)) == (0, NUMBERS)
 
 
 async def test_send_of_a_file_that_another_process_is_sending_is_refused(node, send, file):
@@ -139,3 +198,10 @@ async def test_send_without_a_writable_home_continues_by_line(node, send, file, 
 async def test_long_send_shows_its_progress(send, monkeypatch):
     monkeypatch.setattr(progress, "LOG_INTERVAL_S", 0)
     assert re.search(r"10 of 25 rows \(40%\), \dm\d\ds left", (await send())[2])
+
+
+async def test_long_deletion_shows_its_progress(node, trimaran, monkeypatch):
+    monkeypatch.setattr(progress, "LOG_INTERVAL_S", 0)
+    for _ in range(3):
+        await ask(node, "POST", "/v1/queues/q/messages", {"messages": [{"body": ""}] * 1000})
+    assert re.search(r"deleted [\d,]+ so far", (await trimaran("message", "delete", "q", "--state", "all", "--yes"))[2])

@@ -5,7 +5,7 @@ import pytest
 from tests.manual.guides.runner import blocks
 from tests.manual.guides.transcripts import Terminal, is_shown, steps
 
-pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.needs("jq")]
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 PAGE = "batches.md"
 

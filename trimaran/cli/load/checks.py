@@ -1,4 +1,4 @@
-"""Finds the messages that a queue would refuse or lose, before any is sent."""
+"""Finds the messages that a queue would refuse or discard, before any is sent."""
 
 import sqlite3
 from collections.abc import Iterable, Iterator
@@ -26,15 +26,11 @@ def checked(rows: Iterable[Row], settings: dict[str, Any], options: LoadOptions)
     shared = options.shared
     is_unique = "unique" in shared
     one_id_flag = "--dedup-id" if "dedup_id" in shared else "--unique" if is_unique and "key" in shared else ""
-    evicts_after = 0 if settings["overflow"] == "reject" else settings["messages_max"]
     with closing(_Identities()) as identities:
         for count, (number, message) in enumerate(rows, 1):
             if one_id_flag and count > 1:
                 remedy = "Omit it, or take each row's own from a column, with --dedup-id-from or --key-from"
                 raise BadInput(f"{one_id_flag} would make every line a duplicate of the first", remedy)
-            if 0 < evicts_after < count:
-                cause = f"from line {number} on, the queue would evict earlier lines: messages_max is {evicts_after:,}"
-                raise DoesNotFit(cause, "Raise messages_max, set overflow=reject, or split the file")
             _check_message(number, message, settings)
             if "dedup_id" in options.columns:
                 scope = message.get("group", "") if settings["dedup_scope"] == "group" else ""
@@ -46,11 +42,13 @@ def checked(rows: Iterable[Row], settings: dict[str, Any], options: LoadOptions)
             yield number, message
 
 
+def body_bytes(message: dict[str, Any]) -> int:
+    """Return the size of a message's body."""
+    return len(message["body"].encode()) if "body" in message else len(message["body_base64"].rstrip("=")) * 3 // 4
+
+
 def _check_message(number: int, message: dict[str, Any], settings: dict[str, Any]) -> None:
-    if "body" in message:
-        size = len(message["body"].encode())
-    else:
-        size = len(message["body_base64"].rstrip("=")) * 3 // 4
+    size = body_bytes(message)
     if size > (limit := settings["body_bytes_max"]):
         cause = f"line {number} has {size:,} bytes, and body_bytes_max is {limit:,}"
         raise DoesNotFit(cause, large_body_remedy(limit, size))

@@ -33,8 +33,8 @@ class Position(msgspec.Struct, frozen=True):
 
     from_line: int | None
     """The `--from-line` with which the load began."""
-    purged: int
-    """The queue's count of purged messages when the load began."""
+    lost: int = msgspec.field(name="purged")
+    """How many messages the queue had lost when the load began (`trimaran.common.balances`)."""
     last_id: int
     """The highest id that the queue is known to have assigned. An unconfirmed batch has higher ones."""
     count: int = 0

@@ -1,15 +1,17 @@
 """Turns the lines that `message list --json` and `receive --json` print into messages to send."""
 
 from collections.abc import Mapping
+from datetime import datetime, timedelta
 from hashlib import sha256
 from typing import Annotated, Any
 
 import msgspec
 
+from trimaran.api.gateway.number_attributes import is_number, parse_number
 from trimaran.api.responses import DeliveredOut, ListedOut
 from trimaran.cli.load.source import BadInput
 from trimaran.common.media_types import CONTENT_TYPE, JSON
-from trimaran.storage.limits import PRIORITY_MAX
+from trimaran.storage.limits import HOLD_MS_MAX, PRIORITY_MAX
 
 Members = Mapping[str, msgspec.Raw]
 """A JSON object whose values are not parsed, so that numbers keep their digits."""
@@ -24,9 +26,14 @@ class _Listed(msgspec.Struct):
 
     attributes: dict[str, str | int | float | bool] | None = None
     attribute_types: dict[str, str] | None = None
+    attribute_texts: dict[str, str] | None = None
     group: str | None = None
     key: str | None = None
     priority: Annotated[int, msgspec.Meta(ge=0, le=PRIORITY_MAX)] | None = None
+    producer: str | None = None
+    routing_key: str | None = None
+    ttl_ms: Annotated[int, msgspec.Meta(ge=1, le=HOLD_MS_MAX)] | None = None
+    expires: datetime | None = None
     body_base64: bytes | None = None
     message_id: int | None = None
     timestamp: str | None = None
@@ -70,9 +77,18 @@ def read_listed(number: int, line: str, members: Members, file_digest: str) -> d
         message = _body(number, members)
     except msgspec.DecodeError as error:
         raise BadInput(f"line {number} is not a valid message: {error}", "Correct that line") from None
-    for name in ("attributes", "attribute_types", "group", "key", "priority"):
+    for name in ("attributes", "attribute_types", "group", "key", "priority", "producer", "routing_key", "ttl_ms"):
         if value := getattr(listed, name):
             message[name] = message.get(name, {}) | value if name == "attributes" else value
+    attributes = listed.attributes or {}
+    for name, text in (listed.attribute_texts or {}).items():
+        # An attribute that was edited keeps its new value.
+        if (
+            is_number(text)
+            and name in message.get("attribute_types", ())
+            and attributes.get(name) == parse_number(text)
+        ):
+            message["attributes"][name] = text
     if "body" in message and message.get("attributes", {}).get(CONTENT_TYPE) == JSON:
         try:
             msgspec.json.decode(message["body"], type=msgspec.Raw)
@@ -81,9 +97,19 @@ def read_listed(number: int, line: str, members: Members, file_digest: str) -> d
             raise BadInput(cause, "Correct the body, or remove that attribute") from None
     if listed.state == "delayed" and listed.due and not listed.retrying:
         message["at"] = listed.due
+    if listed.expires and not listed.ttl_ms:
+        message["ttl_ms"] = _lifetime_ms(number, message.get("at", listed.timestamp), listed.expires)
     origin = (listed.message_id, listed.timestamp) if listed.message_id and listed.timestamp else (file_digest, number)
     message["dedup_id"] = sha256(msgspec.json.encode((origin, message), order="sorted")).hexdigest()[:32]
     return message
+
+
+def _lifetime_ms(number: int, start: str | None, expires: datetime) -> int:
+    """Derive the lifetime of a message whose line has only its end, as a received message has."""
+    try:
+        return max(1, (expires - datetime.fromisoformat(start or "")) // timedelta(milliseconds=1))
+    except TypeError, ValueError:
+        raise BadInput(f"line {number} has expires, but no valid start", "Add ttl_ms, or remove expires") from None
 
 
 def _body(number: int, members: Members) -> dict[str, Any]:

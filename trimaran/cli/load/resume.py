@@ -12,6 +12,7 @@ from trimaran.cli.load.journal import Position, Unconfirmed, checksum_of
 from trimaran.cli.load.spool import Entry, Spool
 from trimaran.cli.terminal.client import RESPONSE_TIMEOUT_S, RETRY_TIMEOUT_S, Client, Refused, path_of
 from trimaran.cli.terminal.output import CommandError
+from trimaran.common.balances import lost
 from trimaran.storage.base.wording import counted
 from trimaran.storage.limits import KEY_WINDOW_MIN_MS
 
@@ -30,10 +31,11 @@ def resume(client: Client, queue: QueueOut, spool: Spool, position: Position) ->
     batch = list(islice(spool, count, count + pending.count)) if pending else []
     if checksum_of(islice(spool, count)) != checksum or (pending and checksum_of(batch, checksum) != pending.checksum):
         raise _undecided(position, "The lines that it sent, or the options, have changed since")
-    if queue["counts"]["purged"] != position.purged:
-        raise _undecided(position, "The queue has been purged since it began")
     added = queue["last_id"] - position.last_id
-    if added < 0:
+    losses = lost(queue["balance"]["left_by"]) - position.lost
+    if losses > 0:
+        raise _undecided(position, f"Since it began, {describe_losses(losses)}")
+    if added < 0 or losses < 0:
         raise _undecided(position, "The queue has been restored to an earlier state")
     if pending is None:
         return replace(position, last_id=queue["last_id"])
@@ -62,6 +64,11 @@ def after(position: Position, batch: Unconfirmed) -> Position:
     """Return the position behind a batch that was stored."""
     count = position.count + batch.count
     return replace(position, count=count, last_line=batch.last_line, checksum=batch.checksum, unconfirmed=None)
+
+
+def describe_losses(count: int) -> str:
+    """Say that the queue has lost messages, which may be rows of this load."""
+    return f"{counted(count, 'message')} of the queue expired, or got dropped, deleted or purged"
 
 
 def describe_unconfirmed(position: Position, batch: list[Entry]) -> str:

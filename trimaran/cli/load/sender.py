@@ -12,12 +12,13 @@ from msgspec.structs import replace
 
 from trimaran.api.responses import QueueOut, SentOut
 from trimaran.cli.load.journal import Journal, Position, Unconfirmed, checksum_of
-from trimaran.cli.load.progress import Progress
 from trimaran.cli.load.resume import after, describe_unconfirmed
+from trimaran.cli.load.room import wait_for_room
 from trimaran.cli.load.spool import Entry, Spool
 from trimaran.cli.terminal.client import Client, Refused, Unavailable, path_of
 from trimaran.cli.terminal.messages import describe_sent
 from trimaran.cli.terminal.output import CommandError, print_json, print_stderr, printable
+from trimaran.cli.terminal.progress import Progress
 from trimaran.storage.base.wording import counted
 
 
@@ -28,6 +29,7 @@ class Sender:
         self, client: Client, queue: QueueOut, spool: Spool, journal: Journal, position: Position, *, json: bool
     ) -> None:
         self._client = client
+        self._info = queue
         self._queue = queue["queue"]
         self._spool = spool
         self._journal = journal
@@ -46,8 +48,13 @@ class Sender:
             if batch := self._unconfirmed_batch():
                 self._send(batch)
             for batch in self._spool.batches(self.position.count):
-                self._send(batch)
-                progress.sent(self.position.count, self._spool.count)
+                rest = batch
+                while rest:
+                    at_least = len(rest) if self._spool.is_one_batch else 1
+                    count = wait_for_room(self._client, self._info, rest, at_least=at_least)
+                    self._send(rest[:count])
+                    rest = rest[count:]
+                    progress.sent(self.position.count, self._spool.count)
         except CommandError as error:
             error.args = (f"{error}\n{self._stop()}",)
             raise

@@ -8,6 +8,7 @@ from contextlib import suppress
 from itertools import islice
 
 from trimaran.api.input.text import BYTE_ORDER_MARK
+from trimaran.cli.load.exported_table import REASON_COLUMN, unprotected
 from trimaran.cli.load.source import BadInput, Source
 from trimaran.storage.base.wording import counted
 from trimaran.storage.limits import OPERATION_BYTES_MAX
@@ -18,17 +19,26 @@ SAMPLE_RECORDS = 100
 _DECLARATION = re.compile(r'"?sep=(.)"?[,;\t]*\n?', re.IGNORECASE)
 _EMPTY_ROW = re.compile(r'(?:[,;\s]|"")*')
 _TITLE = "If line {} is a title, name the header's line with --header-line"
-_VALUE = re.compile(r'[\W\d]*\d[\W\d]*|\[?\{".*|<[!a-z].*>', re.IGNORECASE)
-"""A cell that is more likely a value than a column's name: a number, a date, JSON or HTML."""
+_VALUE_FORMS = (
+    r"\W*\d[\W\d]*",  # a number or a date
+    r"\d{4}-\d\d-\d\d[t ]\d\d:\d\d.*",  # a time
+    r"\{?[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}\}?",  # a UUID
+    r"[^@]+@(?:[\w-]+\.)+[^\W\d]{2,}>?",  # an e-mail address
+    r"(?:[a-z][a-z\d+.-]*://|www\.)\S+",  # a URL
+    r'\[?\{".*|<[!a-z].*>',  # JSON or HTML
+)
+_VALUE = re.compile("|".join(_VALUE_FORMS), re.IGNORECASE)
+"""A cell that is more likely a value than a column's name. Each form takes linear time."""
 
 
 def read_table(source: Source, delimiter: str, given_header_line: int | None) -> Iterator[tuple[int, dict[str, str]]]:
     """Yield the line on which each record begins, and its cells by column name. Raises `BadInput`."""
     records = _all_records(source, delimiter, given_header_line or 1)
     header_line, header = next(records, (0, []))
-    names = [name.strip() for name in header]
+    is_exported = REASON_COLUMN in header
+    names = [(unprotected(name) if is_exported else name).strip() for name in header]
     title = _TITLE.format(header_line)
-    if given_header_line is None and (value := next(filter(_VALUE.fullmatch, names), None)):
+    if not (given_header_line or is_exported) and (value := next(filter(_VALUE.fullmatch, names), None)):
         remedy = f"If that line is the header, add --header-line {header_line}. {title}. If it is data, add a header"
         raise BadInput(f"line {header_line} has {value[:40]!r}, which does not look like a column's name", remedy)
     if repeated := [name for name, count in Counter(names).items() if name and count > 1]:
@@ -41,18 +51,23 @@ def read_table(source: Source, delimiter: str, given_header_line: int | None) ->
             is_padded = len(cells) > len(names) and not "".join(cells[len(names) :]).strip()
             widths = range(len(cells), len(cells) + 1) if is_padded else range(needed, len(names) + 1)
             model = f"line {number}" if is_padded else f"the header in line {header_line}"
+            # pandas and R write their index into a first column without a name.
+            has_index = not names[0] and bool(is_exported or cells[0].strip())
+            kept = {at: name for at, name in enumerate(names) if name or (at == 0 and has_index)}
         if len(cells) not in widths:
             cause = f"line {number} has {counted(len(cells), 'cell')}, but {model} has {widths[-1]}"
             raise BadInput(cause, f"Give each row a cell for each column, and quote cells with a delimiter. {title}")
         if cells[-1] == header[-1] and [cells[0].removeprefix(BYTE_ORDER_MARK), *cells[1:]] == header:
             raise BadInput(f"line {number} repeats the header", "Delete that line")
-        record = dict(zip(names, cells, strict=False))
-        if record.pop("", None) is not None or len(cells) > len(names):
+        if len(cells) > len(kept):
             for position, cell in enumerate(cells):
-                if cell.strip() and not (position < len(names) and names[position]):
+                if cell.strip() and position not in kept:
                     cause = f"column {position + 1} has a value in line {number}, but no name in line {header_line}"
                     raise BadInput(cause, f"Name the column. {title}")
-        yield number, record
+        if is_exported:
+            yield number, {name: unprotected(cells[at]) for at, name in kept.items() if name != REASON_COLUMN}
+        else:
+            yield number, {name: cells[at] for at, name in kept.items()}
 
 
 def _all_records(source: Source, delimiter: str, first_line: int) -> Iterator[tuple[int, list[str]]]:

@@ -1,4 +1,4 @@
-"""Shows the progress of a long load on standard error."""
+"""Shows the progress of a long command on standard error."""
 
 import sys
 from math import ceil
@@ -20,10 +20,6 @@ class Progress:
         self._began_at = 0
         self._width = 0
 
-    def checked(self, count: int) -> None:
-        """Report how many rows have been checked."""
-        self._show(f"checked {count:,} rows")
-
     def begin_sending(self, done: int) -> None:
         """Start to measure the rate. An earlier run has sent `done` rows."""
         self._began_s = monotonic()
@@ -32,14 +28,15 @@ class Progress:
     def sent(self, done: int, total: int) -> None:
         """Report how many rows have been sent, and estimate the time left."""
         left_s = ceil((monotonic() - self._began_s) * (total - done) / (done - self._began_at))
-        self._show(f"sent {done:,} of {total:,} rows ({done * 100 // total}%), {left_s // 60}m{left_s % 60:02}s left")
+        self.show(f"sent {done:,} of {total:,} rows ({done * 100 // total}%), {left_s // 60}m{left_s % 60:02}s left")
 
     def clear(self) -> None:
         """Erase the line, so that other output can follow."""
         if self._width:
             self._rewrite("")
 
-    def _show(self, text: str) -> None:
+    def show(self, text: str) -> None:
+        """Show a line, unless the last one is too recent."""
         if monotonic() - self._shown_s < (TERMINAL_INTERVAL_S if self._in_place else LOG_INTERVAL_S):
             return
         self._shown_s = monotonic()
