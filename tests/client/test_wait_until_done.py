@@ -5,9 +5,11 @@ import asyncio
 import pytest
 
 from tests.api.fake_client import Gateway
+from tests.storage.harness import at_level
 from tests.tcp_proxy import Link
 from trimaran import AccessDenied, AsyncClient, Client, Conflict, Unavailable
 from trimaran.client import queue_watch
+from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.tasks import PREVIOUS, App
 from trimaran.testing import InMemoryCluster
 
@@ -163,6 +165,18 @@ async def test_wait_reports_the_losses_of_the_latest_batch_only(node: Gateway, c
     assert await queue.wait_until_done() == outcome
     await queue.send("the next batch")
     await ack(queue)
+    assert (await queue.wait_until_done()).succeeded
+
+
+async def test_wait_ignores_the_losses_from_before_an_upgrade(node: Gateway, client: AsyncClient):
+    node.client.store = at_level(type(node.client.store)(), 13)
+    queue = await client.queue("q").create()
+    await queue.send("a")
+    waiting = await begin_wait(queue)
+    await queue.purge()
+    assert (await waiting).purged == 1
+    assert (await queue.wait_until_done()).succeeded
+    await node.client.submit(RaiseLevel(14), timeout_ms=1000)
     assert (await queue.wait_until_done()).succeeded
 
 

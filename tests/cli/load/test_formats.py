@@ -9,6 +9,7 @@ import pytest
 from tests.api.validated_requests import ask
 from tests.cli.test_files import SEND
 from tests.cli.test_input import bodies, node, queue, trimaran
+from tests.storage.harness import at_level
 from trimaran.api.native.messages.send import SendIn
 from trimaran.cli.load import room
 from trimaran.client.codec import BodyCodec
@@ -79,6 +80,15 @@ async def test_listing_is_sent_again_once_with_everything_that_it_had(node, trim
     kept = [each | {"message_id": 0, "dedup_id": "", "timestamp": ""} for each in await listed(node)]
     assert kept[:4] == kept[4:]
     assert (kept[4]["attribute_texts"]["price"], kept[5]["routing_key"]) == ("12.50", "eu.orders")
+
+
+async def test_listing_is_sent_with_its_lifetime_before_the_upgrade_is_finished(node, trimaran):
+    node.client.store = at_level(type(node.client.store)(), 13)
+    await ask(node, "PUT", "/v1/queues/q", {})
+    await ask(node, "POST", "/v1/queues/q/messages", {"messages": EVERY_OPTION})
+    await trimaran(*SEND, stdin=(await trimaran("message", "list", "q", "--json"))[1].encode())
+    ends = [each.get("expires") for each in await listed(node)]
+    assert ends[:4] == ends[4:]
 
 
 @pytest.mark.parametrize("export", ["message list dead", "message list dead --source r", "receive r"])

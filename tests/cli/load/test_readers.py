@@ -102,10 +102,11 @@ def test_readers_refuse_damaged_input_without_crashing(read, format_):
         (",a\n0,x\n,y\n", "", [{"": "0", "a": "x"}, {"": "", "a": "y"}]),
         ('"";"a";\n"1";2,5;\n', "", [{"": "1", "a": "2,5"}]),
         ("recall@0.5,e-mail,url\n'=1,2,3\n", "", [{"recall@0.5": "'=1", "e-mail": "2", "url": "3"}]),
+        ("a, Trimaran Reason\n'=1,bad\n", "", [{"a": "=1"}]),
         # With a pattern that backtracks, these names would take many minutes.
         *((f"{name}\n1", "", [{name: "1"}]) for name in ("1" * 400_000 + "x", "a@" + "a." * 200_000)),
     ],
-    ids=range(14),
+    ids=range(15),
 )
 def test_csv_of_an_unusual_shape_is_read(read, text, delimiter, records):
     assert values(read(text, format="csv", delimiter=delimiter)) == records

@@ -19,6 +19,11 @@ _is_protected = re.compile(f"'{_NEEDS_PROTECTION}").match
 _decode_row = msgspec.json.Decoder(dict[str, str]).decode
 
 
+def is_reason_column(name: str) -> bool:
+    """Whether a column is `REASON_COLUMN`, also after someone has tidied its spelling."""
+    return name.strip().lower().replace(" ", "_") == REASON_COLUMN
+
+
 def unprotected(cell: str) -> str:
     """Return the value of a cell of an exported table."""
     return cell[1:] if _is_protected(cell) else cell
@@ -49,7 +54,7 @@ def _row_of(message: ListedOut) -> dict[str, str]:
     except msgspec.DecodeError:
         row = {}
     is_altered = any(name != name.strip() or {"\r", "\0"} & {*name, *cell} for name, cell in row.items())
-    if is_altered or not row or REASON_COLUMN in row:
+    if is_altered or not row or any(map(is_reason_column, row)):
         raise CommandError(
             f"message {message['message_id']} is not a row as send --format csv makes it: a JSON object of texts.\n"
             "List the messages with --json."

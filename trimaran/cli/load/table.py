@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import islice
 
 from trimaran.api.input.text import BYTE_ORDER_MARK
-from trimaran.cli.load.exported_table import REASON_COLUMN, unprotected
+from trimaran.cli.load.exported_table import is_reason_column, unprotected
 from trimaran.cli.load.source import BadInput, Source
 from trimaran.storage.base.wording import counted
 from trimaran.storage.limits import OPERATION_BYTES_MAX
@@ -35,7 +35,7 @@ def read_table(source: Source, delimiter: str, given_header_line: int | None) ->
     """Yield the line on which each record begins, and its cells by column name. Raises `BadInput`."""
     records = _all_records(source, delimiter, given_header_line or 1)
     header_line, header = next(records, (0, []))
-    is_exported = REASON_COLUMN in header
+    is_exported = any(map(is_reason_column, header))
     names = [(unprotected(name) if is_exported else name).strip() for name in header]
     title = _TITLE.format(header_line)
     if not (given_header_line or is_exported) and (value := next(filter(_VALUE.fullmatch, names), None)):
@@ -54,6 +54,7 @@ def read_table(source: Source, delimiter: str, given_header_line: int | None) ->
             # pandas and R write their index into a first column without a name.
             has_index = not names[0] and bool(is_exported or cells[0].strip())
             kept = {at: name for at, name in enumerate(names) if name or (at == 0 and has_index)}
+            sent = {at: name for at, name in kept.items() if not is_reason_column(name)}
         if len(cells) not in widths:
             cause = f"line {number} has {counted(len(cells), 'cell')}, but {model} has {widths[-1]}"
             raise BadInput(cause, f"Give each row a cell for each column, and quote cells with a delimiter. {title}")
@@ -64,10 +65,7 @@ def read_table(source: Source, delimiter: str, given_header_line: int | None) ->
                 if cell.strip() and position not in kept:
                     cause = f"column {position + 1} has a value in line {number}, but no name in line {header_line}"
                     raise BadInput(cause, f"Name the column. {title}")
-        if is_exported:
-            yield number, {name: unprotected(cells[at]) for at, name in kept.items() if name != REASON_COLUMN}
-        else:
-            yield number, {name: cells[at] for at, name in kept.items()}
+        yield number, {name: unprotected(cells[at]) if is_exported else cells[at] for at, name in sent.items()}
 
 
 def _all_records(source: Source, delimiter: str, first_line: int) -> Iterator[tuple[int, list[str]]]:
