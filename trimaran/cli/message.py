@@ -1,6 +1,7 @@
 """`trimaran message`: inspects, changes and deletes individual messages."""
 
 import sys
+from codecs import BOM_UTF8
 from collections.abc import Iterator
 from typing import Annotated, Any, Literal
 from urllib.parse import urlencode
@@ -123,14 +124,15 @@ def list_(
 
 def _print_table(messages: Iterator[ListedOut]) -> None:
     """Print all rows as CSV, or none. Excel needs the byte order mark to read UTF-8."""
-    with tempfile.TemporaryFile("w+", encoding="utf-8-sig", newline="") as table:
+    with tempfile.TemporaryFile("w+", encoding="utf-8", newline="") as table:
         write_table(messages, table)
         table.seek(0)
         if sys.stdout.isatty():
             for line in table:
                 print_line(printable(line.rstrip("\r\n")))
         else:
-            sys.stdout.buffer.writelines(table.buffer)
+            sys.stdout.buffer.write(BOM_UTF8)
+            sys.stdout.buffer.writelines(line.encode() for line in table)
 
 
 def _list_by_id(client: Client, queue: str, key: str | None, after: int, page_size: int) -> Iterator[ListedOut]:
