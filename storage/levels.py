@@ -174,6 +174,10 @@ HISTORY_SPACE_LEVEL = 14
 """Histories count towards the space for notes, instead of being limited in number (`storage.work.history`)."""
 DIGEST_SECRETS_LEVEL = 14
 """An encrypted shard keys the digests of dedup ids and idempotency keys (`storage.work.identifiers`)."""
+BATCH_STARTS_LEVEL = 14
+"""A queue marks where its latest batch began (`storage.work.batch_starts`)."""
+LISTED_LIFETIMES_LEVEL = 14
+"""A query returns the lengths of messages' own times to live, and a send may have a routing key."""
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

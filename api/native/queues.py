@@ -37,6 +37,7 @@ from trimaran.storage.operations.queues import (
     ListQueues,
     PutQueue,
     QueueInfo,
+    QueueInfoWithBatch,
     QueueInfoWithLedger,
     QueuePut,
     QueuePutWhilePaused,
@@ -118,6 +119,17 @@ class BalanceOut(msgspec.Struct):
             "and before_upgrade, the net loss from moves before release 0.7."
         ),
     ]
+    before_batch: (
+        Annotated[
+            dict[str, int],
+            describe(
+                "The counts from before a message last entered the queue while it had no ready, leased or delayed one: "
+                "expired, cancelled, dropped and purged as in left_by, and given_up, moved_in and moved_out. "
+                "Only when you get a single queue, from level 14 on."
+            ),
+        ]
+        | UnsetType
+    ) = UNSET
 
 
 class QueueOut(msgspec.Struct, kw_only=True):
@@ -361,7 +373,11 @@ def _balance(info: QueueInfoWithLedger) -> BalanceOut:
     entered = info.ledger.entered(info.counts)
     left = info.ledger.left(info.counts)
     held = info.ready + info.leased + info.delayed + info.dead
-    return BalanceOut(sum(entered.values()), sum(left.values()), held, entered, left)
+    balance = BalanceOut(sum(entered.values()), sum(left.values()), held, entered, left)
+    if isinstance(info, QueueInfoWithBatch):
+        balance.before_batch = msgspec.structs.asdict(info.batch_start)
+        del balance.before_batch["old_dead_id"]
+    return balance
 
 
 def _filter(filter_index: FilterIndexInfo) -> QueueFilterOut:

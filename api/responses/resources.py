@@ -73,6 +73,7 @@ class ResultsOut(TypedDict):
 
 class ListedOut(TypedDict):
     attempts: int
+    attribute_texts: NotRequired[dict[str, str]]
     attribute_types: NotRequired[dict[str, str]]
     attributes: dict[str, str | int | float | bool]
     body: NotRequired[str]
@@ -103,6 +104,7 @@ class ListedOut(TypedDict):
     topic: NotRequired[str]
     topic_message_id: NotRequired[int]
     traceback: NotRequired[str]
+    ttl_ms: NotRequired[int]
     webhook_id: NotRequired[str]
 
 
@@ -205,6 +207,7 @@ class BalanceOut(TypedDict):
     held: int
     entered_by: dict[str, int]
     left_by: dict[str, int]
+    before_batch: NotRequired[dict[str, int]]
 
 
 class StoppedOut(TypedDict):

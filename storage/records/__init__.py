@@ -14,6 +14,7 @@ types may not, because stores of older releases are decoded with them.
     Ve NAME              u64        how many message ids a topic has skipped, because deleted topics may have used them
     Vl NAME              Losses     the messages that a queue has lost recently
     Vn NAME              Ledger     a queue's moves, which complete its counts to a balance
+    VB NAME              BatchStart a queue's failures before its latest batch
     Vu NAME              TopicCounts  the messages of a topic that no queue has stored
     Vo NUMBER CHUNK      Origin     where the messages of a chunk were first sent, if they arrived by a move
     r NUMBER RANK (PLACE) CHUNK  -  a ready mark: the chunk with the first such key is received next (see below)

@@ -95,6 +95,21 @@ class Ledger(msgspec.Struct, array_like=True):
         }
 
 
+class BatchStart(msgspec.Struct, array_like=True):
+    """A queue's counters when its latest batch began. Written from level 14 on (`storage.work.batch_starts`)."""
+
+    expired: int = 0
+    """Only the messages that the expiry has deleted."""
+    cancelled: int = 0
+    dropped: int = 0
+    purged: int = 0
+    given_up: int = 0
+    moved_in: int = 0
+    moved_out: int = 0
+    old_dead_id: int = 0
+    """The queue's dead messages below this id belong to earlier batches."""
+
+
 class Queue(msgspec.Struct, array_like=True):
     """A queue: its settings, its message counts by state, and the due times of its timers."""
 
@@ -166,6 +181,11 @@ class Queue(msgspec.Struct, array_like=True):
     def messages(self) -> int:
         """How many messages it holds, in any state."""
         return self.ready + self.leased + self.delayed + self.dead
+
+    @property
+    def is_done(self) -> bool:
+        """Whether it has no ready, leased or delayed message."""
+        return not (self.ready or self.leased or self.delayed)
 
     def excess(self, count: int) -> int:
         """How many messages must leave for `count` new ones, because of `messages_max`. It may be negative."""
@@ -297,6 +317,7 @@ decode_queue = msgspec.msgpack.Decoder(Queue).decode
 decode_consumer_filter = msgspec.msgpack.Decoder(ConsumerFilter).decode
 decode_activity = msgspec.msgpack.Decoder(Activity).decode
 decode_ledger = msgspec.msgpack.Decoder(Ledger).decode
+decode_batch_start = msgspec.msgpack.Decoder(BatchStart).decode
 decode_losses = msgspec.msgpack.Decoder(Losses).decode
 decode_used_ids = msgspec.msgpack.Decoder(UsedIds).decode
 decode_group = msgspec.msgpack.Decoder(Group).decode

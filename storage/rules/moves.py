@@ -7,7 +7,16 @@ from trimaran.storage.levels import LIFETIMES_LEVEL, MOVED_OPTIONS_LEVEL, ORIGIN
 from trimaran.storage.records import NO_EXTRAS, AgedLifetime, Chunk, DeadLetterInfo, Extras, Queue, Segment
 from trimaran.storage.rules.links import link
 from trimaran.storage.subscription_queues import HELD_MARK
-from trimaran.storage.work import activity, history, ledgers, lifetimes, origins, tracebacks, workflow_steps
+from trimaran.storage.work import (
+    activity,
+    batch_starts,
+    history,
+    ledgers,
+    lifetimes,
+    origins,
+    tracebacks,
+    workflow_steps,
+)
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.segments import message_sizes, slice_blocks
@@ -79,6 +88,8 @@ def move(
     if not is_held:
         link(work, (queue.name, target.name))
     activity.touch(work, target)
+    if target.is_done and (dead is None or dead.queue != target.name):  # A dead letter that returns continues a batch.
+        batch_starts.begin(work.state, target)
     ledgers.add(work.state, queue, moved_out=count)
     ledgers.add(work.state, target, moved_in=count)
     target.next_id += count

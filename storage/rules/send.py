@@ -32,7 +32,7 @@ from trimaran.storage.rules.batches import (
 )
 from trimaran.storage.rules.capacity import ensure_capacity
 from trimaran.storage.rules.registrations import record_seen
-from trimaran.storage.work import activity, lifetimes
+from trimaran.storage.work import activity, batch_starts, lifetimes
 from trimaran.storage.work.calendar_time import lifetime_for
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -111,9 +111,13 @@ def place(
         if refused is not None:
             return refused
         parts = list(dedup.parts_of(work, queue, batches, block, window_ms, "" if source is None else source.topic))
+    # A transaction that has removed the last message, and now sends one, continues the batch.
+    begins_batch = queue.is_done and not work.removed
     refused = ensure_capacity(work, queue, parts, block.sizes)
     if refused is not None:
         return refused
+    if begins_batch and not all(part.message_id for part in parts):
+        batch_starts.begin(work.state, queue)
     if not is_plain:
         _record_producers(work, batches)
     placement = _add(work, queue, parts, block, source, window_ms)
@@ -130,6 +134,8 @@ def place_unchecked(
     """Like `place`, but regardless of the queue's limits, for copies that leave the queue in the same entry."""
     window_ms = queue.settings.dedup_window_ms or window_ms
     parts = list(dedup.parts_of(work, queue, batches, block, window_ms, source.topic))
+    if queue.is_done and not all(part.message_id for part in parts):
+        batch_starts.begin(work.state, queue)
     _record_producers(work, batches)
     return _add(work, queue, parts, block, source, window_ms)
 
@@ -217,6 +223,8 @@ def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock,
 
 def send_stored(work: UnitOfWork, queue: Queue, stored: Chunk, options: Options) -> int:
     """Add the single message of a chunk that is in no queue, without any check. Returns its id."""
+    if queue.is_done:
+        batch_starts.begin(work.state, queue)
     message_id = queue.next_id
     due_ms = due_ms_of(work, queue, options)
     queue.next_id += 1

@@ -18,7 +18,7 @@ ON_ONE_RESOURCE = {
     ("see", "queue"): "GetQueue GetHistory ExplainMessage AwaitCompletion GetPushTarget ListOrigins GetRedrive "
     "CountRetries GetSender GetBoundary "
     "ListRedrives GetWorkflow ListWorkflows ListSteps ReadWorkflowResult",  # the routes check the workflow's queues
-    ("read", "queue"): "Browse GetMessage FindMessages PreviewRedrive GroupDeadLetters GroupByTask "
+    ("read", "queue"): "Browse GetMessage GetLifetimes FindMessages PreviewRedrive GroupDeadLetters GroupByTask "
     "SearchContent ListHolders "
     "ListWaiting ListLeases BrowseByState SummarizeMessages ReadStepInput",
     ("send", "queue"): "Send UploadWorkflow",

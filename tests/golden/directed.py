@@ -157,7 +157,8 @@ def scripts() -> list[Script]:
     cases += (_refused_and_repeated_runs, _selective_redrives, _bulk_changes, _conditional_changes)
     cases += (_default_dedup_and_replacements, _needed_queues, _moved_dedup_ids, _recreated_topic)
     cases += (_deleting_transactions,)
-    cases += (_ledgers, _combined_publishes, failure_rules)
+    cases += (failure_rules,)
+    cases += (_ledgers, _batch_starts, _combined_publishes)
     cases += (_unlimited_retention, _used_ids)
     cases += (_workflow_digests, _declined_backups)
     cases += (_rate_windows, _changed_limits)
@@ -1158,6 +1159,23 @@ def _recreated_topic() -> Writer:
     return log
 
 
+def _batch_starts() -> Writer:
+    log = Writer("batches before and after the raise that marks their starts")
+    log.do(RaiseLevel(13))
+    log.queue("q")
+    log.send("q", ttl_ms=1000)
+    log.after(2000)
+    log.send("q")
+    log.do(RaiseLevel(14))
+    log.do(Receive("q", 1, 1000, 1))
+    log.do(Nack("q", [Claim(1, 2, 1)], give_up=True))
+    log.send("q", ttl_ms=1000)
+    log.do(messages.CancelMessage("q", 2), queues.PurgeQueue("q"))
+    log.send("q")
+    log.do(queues.DeleteQueue("q"))
+    return log
+
+
 def _ledgers() -> Writer:
     log = Writer("moves before, during and after the raise that starts the ledgers")
     log.do(RaiseLevel(12))
@@ -1301,7 +1319,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         for query in (messages.GetMessage, messages.GetHistory, messages.ExplainMessage, messages.AwaitCompletion):
             yield query(queue, 1)
         yield messages.AwaitCompletion(queue, 1, sender="B")
-        yield messages.GetSender(queue, 1)
+        yield from (messages.GetSender(queue, 1), messages.GetLifetimes(queue, [1, 7]))
         yield from (redrive.GetRedrive(queue, 1), redrive.ListRedrives(queue), redrive.PreviewRedrive(queue))
         yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))
         yield from (search.ListWaiting(queue), search.BrowseByState(queue), search.BrowseByState(queue, "leased"))

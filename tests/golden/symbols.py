@@ -105,6 +105,7 @@ STORED = {
     "record: losses": records.queues.Losses,
     "record: ledger": records.queues.Ledger,
     "record: digest secrets": records.key_record.DigestSecrets,
+    "record: batch start": records.queues.BatchStart,
     "record: topic counts": records.topics.TopicCounts,
     "record: used ids": records.queues.UsedIds,
     "record: chunk": records.Chunk,

@@ -348,7 +348,7 @@ class AsyncQueue[T](BaseQueue[T], Portable):
             on_progress: A function that is called about once a second, and more often at first.
 
         Returns:
-            The number of `dead` letters, and whether the work has `succeeded`.
+            The numbers of `dead` letters and of lost messages, and whether the latest batch has `succeeded`.
 
         Raises:
             TimeoutError: The queue is not done after `timeout`.

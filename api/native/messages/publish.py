@@ -9,11 +9,11 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.gateway.batcher import PublishPart
-from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn, encode_message
+from trimaran.api.gateway.message_format import Batch, MessageIn, PackedPublicationIn, PublicationIn, encode_message
 from trimaran.api.gateway.message_options import has_options, read_runs
 from trimaran.api.gateway.submit import ENVELOPE_BYTES, Submit, submit
 from trimaran.api.gateway.tracing import Trace, trace_of
-from trimaran.api.http.fields import Duplicate, Id, RoutingKey, Time, describe
+from trimaran.api.http.fields import Duplicate, Id, Time, describe
 from trimaran.api.http.idempotency import RequestKey
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import (
@@ -49,22 +49,6 @@ DRY_RUN_MESSAGES_MAX = 10
 """Maximum number of messages in a dry run. The response explains every pair of message and subscription."""
 
 _BODY_BYTES_MAX = LIMITS["body_bytes_max"][1]
-
-
-class PublicationIn(MessageIn):
-    """A message to publish: a message to send, plus the routing key that subscriptions' patterns match."""
-
-    routing_key: RoutingKey = ""
-
-    def members(self) -> int:
-        """Count the message's fields and the routing key. Counting an absent one could hide a repeated member."""
-        return bool(self.routing_key) + MessageIn.members(self)
-
-
-class PackedPublicationIn(PackedMessageIn):
-    """A message to publish, in MessagePack."""
-
-    routing_key: RoutingKey = ""
 
 
 class PublishIn(PublicationIn):

@@ -129,6 +129,8 @@ class DeadLetters:
         moved.topic, moved.publish_id = message.topic, message.publish_id
         moved.traceback, moved.sender = message.traceback, message.sender
         moved.rank = rank(destination.settings, ranked, naive.now_ms)
+        if destination.is_done and (dead is None or dead.queue != naive.name_of(destination)):
+            destination.begin_batch()
         naive.arrive(destination, moved, "moved_in")
         naive.links.join(naive.name_of(queue), naive.name_of(destination))
         destination.activity.use(naive.now_ms)

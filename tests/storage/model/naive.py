@@ -152,6 +152,8 @@ class Naive:
             case RaiseLevel():
                 for each in self.queues.values() if self.level < 13 <= operation.level else ():
                     each.open_balance()
+                for each in self.queues.values() if self.level < 14 <= operation.level else ():
+                    each.begin_batch()
                 self.level = max(self.level, operation.level)
                 return CurrentLevel(self.level)
             case PutQueue():
@@ -245,6 +247,7 @@ class Naive:
                 fresh.counts, fresh.activity, fresh.losses = queue.counts, queue.activity, queue.losses
                 fresh.counts.purged += count
                 fresh.arrivals, fresh.departures = queue.arrivals, queue.departures + Counter(purged=count)
+                fresh.before_batch, fresh.old_dead_id = queue.before_batch, queue.old_dead_id
                 fresh.ended = dict.fromkeys(range(1, queue.next_id), ("purged", self.now_ms, ""))
                 fresh.purged_ms, fresh.owner = self.now_ms, queue.owner
                 if self.level >= 13:
@@ -540,6 +543,8 @@ class Naive:
         if self.removed is not None and what != "moved":
             origin = message.origin_in(self.name_of(queue))
             self.removed.add((origin.queue, origin.message_id))
+        if message.state == "dead" and what in ("expired", "cancelled") and message.message_id < queue.old_dead_id:
+            queue.before_batch[what] += 1
         queue.messages.remove(message)
         queue.departures["moved_out" if what == "moved" else what] += 1
         queue.ended[message.message_id] = (what, self.now_ms, why)

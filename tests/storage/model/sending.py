@@ -51,9 +51,12 @@ class Sending:
         limited = [option for option, original in zip(options, originals, strict=True) if original is None]
         if settings.count_only_ready:
             limited = [option for option in limited if not self.due_ms(queue, option)]
+        was_done = queue.is_done
         size = sum(len(body) + len(rest) for body, rest in new)
         if is_checked and (refused := self.ensure_capacity(queue, len(limited), size)) is not None:
             return refused
+        if was_done and new and not self._naive.removed:
+            queue.begin_batch()
         for option in options:
             self._naive.registrations.saw("producer", option.producer)
         first_id, ids, runs = queue.next_id, [], []
