@@ -151,7 +151,11 @@ async def test_repeated_problems_and_events_are_folded() -> None:
         assert re.search(r"12 queues have a backlog: q00, q01, q02, q03, ….* And 2 more", page.text)
         await send(visitor.node, "jobs", "x")
         for attempt in range(20):
-            nack = {"receipts": await receipts(visitor.node, "jobs", 1), "reason": f"KeyError: {attempt}"}
+            nack = {
+                "receipts": await receipts(visitor.node, "jobs", 1),
+                "reason": f"KeyError: {attempt}",
+                "delay_ms": 0,
+            }
             await ask(visitor.node, "POST", f"{JOBS}/nack", nack)
         text = (await visitor.get(f"{HERE}/messages/1")).text
         assert re.search(r"KeyError: 1 14 more events: 14 × nacked \(KeyError\).*KeyError: 19", text)

@@ -330,7 +330,7 @@ async def test_work_that_is_postponed_for_long_is_scheduled_and_not_retrying(nod
 
 
 async def test_message_that_failed_and_was_then_postponed_is_listed_as_scheduled(node):
-    await fail(node, call("sync"))
+    await fail(node, call("sync"), delay_ms=0)
     nack = {"receipts": await receipts(node, "jobs", 1), "delay_ms": HOUR_MS, "failed": False}
     await ask(node, "POST", f"{JOBS}/nack", nack)
     assert "scheduled due" in (await Visitor(node).get(PAGE)).text

@@ -20,6 +20,9 @@ export interface components {
       left_by: {
         [key: string]: number;
       };
+      before_batch?: {
+        [key: string]: number;
+      };
     };
     Committed: {
       acked: number;
