@@ -111,7 +111,7 @@ async def test_push_statuses_are_shown_on_the_message_page(visitor):
         return (await ask(visitor.node, "POST", f"/v1{JOBS}/receive", {"consumer": "push"}))["messages"][0]["receipt"]
 
     await ask(visitor.node, "POST", f"/v1{JOBS}/messages", {"body": "x"})
-    for nack in ({"reason": "HTTP 500"}, {"reason": "HTTP 429", "failed": False}):
+    for nack in ({"reason": "HTTP 500", "delay_ms": 0}, {"reason": "HTTP 429", "failed": False}):
         await ask(visitor.node, "POST", f"/v1{JOBS}/nack", nack | {"receipts": [await receive()]})
     receipt = await receive()
     await ask(visitor.node, "POST", f"/v1{JOBS}/ack", {"receipts": [receipt], "notes": {receipt: "HTTP 204"}})
