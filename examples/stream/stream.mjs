@@ -59,8 +59,7 @@ export async function connect(url, key, { heartbeatMs = 5000 } = {}) {
       try {
         await handle(message);
       } catch (error) {
-        const delay_ms = Math.min(500 * 2 ** message.attempt, 60_000);
-        settle = ["nack", 0, queue, { receipts, delay_ms, reason: String(error).slice(0, 300).toWellFormed() }];
+        settle = ["nack", 0, queue, { receipts, reason: String(error).slice(0, 300).toWellFormed() }];
       }
       if (!ended) write(settle, ["credit", 0, id, 1]);
     });

@@ -108,6 +108,6 @@ class ReturningConsumers:
             receipts += taken
             if [frames.get_nowait()[0] for _ in range(frames.qsize())] == ["ok"]:
                 self.extensions.append(Extension(queue, requested_s, time.monotonic() if taken else inf))
-        await stream.call("nack", queue, {"receipts": receipts})
+        await stream.call("nack", queue, {"receipts": receipts, "delay_ms": 0})
         await stream.call("unsubscribe", number)
         stream.forget(number)

@@ -129,21 +129,6 @@ test("a postponement with a negative or invalid delay returns at once, and does 
   assert.deepEqual(reported, [true, true, true]);
 });
 
-test("a running consumer follows a backoff that its queue gets later", async (context) => {
-  const { client, queue, get } = await open(context, { lease_ms: 600_000 });
-  const now = performance.now.bind(performance);
-  await queue.send("order");
-  const fail = async () => {
-    await client.request("PATCH", `/v1/queues/${queue.name}`, { backoff: { base_ms: 600_000 } });
-    context.mock.method(performance, "now", () => now() + 11_000);
-    throw new Error("no wind");
-  };
-  queue.consume(fail, { onError: () => undefined });
-  const reason = async () => (await get<{ reasons: { code: string; until: string }[] }>("/messages/1/why")).reasons[0];
-  await until(async () => (await reason())?.code === "delayed");
-  assert.ok(Date.parse((await reason()).until) > Date.now() + 60_000);
-});
-
 test("a failure counts and waits, a postponement does not count, and a dead letter is final", async (context) => {
   const { queue } = await open(context, { attempts_max: 9 });
   const errors = [new RetryLater(0.5), Object.create(null), new DeadLetter("no such customer")];

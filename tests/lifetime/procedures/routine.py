@@ -149,7 +149,8 @@ async def follow_runbooks(life: Life) -> None:
     await site.run(ADD_DEAD_LETTER_QUEUE, queue)
     for _ in range(10):
         received = await client.request("POST", f"/v1/queues/{name}/receive", {"max": 8})
-        nack = {"receipts": [each["receipt"] for each in received["messages"]], "reason": "GatewayTimeout"}
+        receipts = [each["receipt"] for each in received["messages"]]
+        nack = {"receipts": receipts, "reason": "GatewayTimeout", "delay_ms": 0}
         await client.request("POST", f"/v1/queues/{name}/nack", nack)
     await site.run(INSPECT_DEAD_LETTERS, queue)
     await site.run(REDRIVE, queue | {" 7": f" {(await client.listing(f'{name}-dead'))[6].id}"})
