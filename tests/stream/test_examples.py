@@ -113,7 +113,7 @@ async def test_node_example_sends_receives_and_acks(node: Gateway, tmp_path: Pat
 
 
 @pytest.mark.needs("node")
-async def test_node_example_keeps_errors_delays_failures_and_stays_open_while_idle(
+async def test_node_example_keeps_errors_nacks_failures_and_stays_open_while_idle(
     node: Gateway, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen, handle = list[frames.Frame](), Stream.handle
@@ -127,7 +127,7 @@ async def test_node_example_keeps_errors_delays_failures_and_stays_open_while_id
         error = await printed(process)
         assert (error["status"], error["type"]) == (404, "urn:trimaran:queue-not-found")
         await eventually(lambda: nacks() and sum(type(each) is frames.Ping and each.id > 0 for each in seen) > 4)
-        assert [(each.delay_ms, each.reason[:9]) for each in nacks()] == [(1000, "Error: x🚤")]
+        assert [(each.delay_ms, each.reason[:9]) for each in nacks()] == [(-1, "Error: x🚤")]
         process.stdin.close()
         assert await printed(process) is None
         assert await process.wait() == 0
