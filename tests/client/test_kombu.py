@@ -162,6 +162,7 @@ async def test_close_flushes_pending_acks(run: Any) -> None:
 async def test_reject_requeues_or_dead_letters(run: Any) -> None:
     def check(scenario: Scenario) -> None:
         scenario.send("q", "x")
+        scenario.client.queue("q").create(backoff={"base_ms": 0})
         with scenario.consumer("q"):
             scenario.next().requeue()
             message = scenario.next()

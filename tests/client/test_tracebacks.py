@@ -63,7 +63,7 @@ async def test_exception_that_cannot_be_formatted_is_nacked(client, broken):
     message.logs_failure = False
     async with message:
         charge(type("Broken", (Exception,), {broken: lambda *_: 1 / 0}))
-    assert (await client.request("GET", MESSAGE))["state"] == "ready"
+    assert (await client.request("GET", MESSAGE))["state"] == "delayed"
 
 
 def test_huge_traceback_keeps_the_outer_and_inner_frames_of_each_cause():
@@ -99,7 +99,7 @@ async def test_refused_traceback_is_omitted_from_this_nack_and_the_next(client, 
     for message in messages:
         async with message:
             charge()
-    assert (sent, (await client.queue("q").info())["ready"]) == ([True, False, False], 2)
+    assert (sent, (await client.queue("q").info())["delayed"]) == ([True, False, False], 2)
 
 
 async def test_node_repairs_and_shortens_tracebacks_and_discards_those_beyond_its_limit(node, client, monkeypatch):
@@ -109,7 +109,7 @@ async def test_node_repairs_and_shortens_tracebacks_and_discards_those_beyond_it
     await ask(node, "POST", "/v1/queues/q/nack", json.dumps(nack).encode())
     first, second = [await client.request("GET", f"/v1/queues/q/messages/{each}") for each in (1, 2)]
     assert first["traceback"] == "x" * (TRACEBACK_BYTES_MAX - 3) + "\ufffd"
-    assert (second["state"], "traceback" in second) == ("ready", False)
+    assert (second["state"], "traceback" in second) == ("delayed", False)
 
 
 async def test_only_keys_that_may_read_the_body_get_the_traceback():

@@ -155,7 +155,7 @@ async def test_span_of_a_block_records_only_failures(queue, spans, error, error_
             raise error
     (process,) = spans.get_finished_spans()
     assert (process.attributes.get("error.type"), process.status.is_ok) == (error_type, error_type is None)
-    assert [item["state"] for item in await queue.peek()] == ["ready"]
+    assert [item["state"] for item in await queue.peek()] == ["delayed"]
 
 
 @pytest.mark.slow

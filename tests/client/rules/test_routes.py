@@ -170,10 +170,10 @@ STORED = Reply(body={"settings": {"fifo": True, "tags": {"a": "1", "b": "2"}, "r
     [
         ({}, [EXISTS], "PUT", AsyncQueue),
         ({"fifo": True}, [EXISTS], "PUT PATCH", AsyncQueue),
-        ({}, [problem(409)], "PUT", Conflict),
+        ({}, [problem(409), problem(404)], "PUT GET", Conflict),
         ({"tags": {"a": "1"}}, [problem(507), STORED], "PUT GET", AsyncQueue),
-        ({"fifo": True, "rate": {"burst": 1}}, [problem(507), STORED], "PUT GET", Full),
-        ({"tags": None}, [problem(507), STORED], "PUT GET", Full),
+        ({"fifo": True, "rate": {"burst": 1}}, [problem(507), STORED], "PUT GET", AsyncQueue),
+        ({"fifo": False}, [problem(507), STORED], "PUT GET", Conflict),
         ({}, [problem(507), problem(404)], "PUT GET", Full),
     ],
 )

@@ -38,7 +38,8 @@ def source(monkeypatch):
     store = open_state({keys.SHARD_MAP_KEY: ShardMap(shards={2: DataShard({})})})
     tuning = Tuning(backup_tick_bytes=3 * COST, backup_log_bytes=16 * 2048)
     clock = Fake(ClusterClock, now_ms=700, is_known=True, epoch=ClockEpoch())
-    source = BackupSource(store, engine, clock, tuning, lambda: 100, 0)
+    source = BackupSource(store, engine, clock, tuning, lambda: source.now_s, 0)
+    source.now_s = 100
     source.engine, source.sender, source.responses = engine, sender, []
     return source
 
@@ -103,7 +104,7 @@ def test_backup_hold_is_refused_during_a_change(source, monkeypatch, is_fenced, 
     assert ask(source, BackupHoldRequest(1, False)) == [BackupHoldResponse(1, refusal)]
 
 
-def test_backup_retains_the_log_from_its_earliest_state_until_it_disconnects(source):
+def test_backup_retains_the_log_from_its_earliest_state_until_it_has_been_gone_for_a_minute(source):
     requests = (False, True, 1, []), (True, False, 1, []), (True, True, 6, [7]), (True, True, 8, [7])
     for of_state, keeps_log, after, floors in requests:
         ask(source, BackupSnapshotRequest(1, SnapshotRequest(0, 1, of_state, after, 0, 1), keeps_log))
@@ -111,11 +112,9 @@ def test_backup_retains_the_log_from_its_earliest_state_until_it_disconnects(sou
         assert source.sender.calls[-3:-1] == [("on_request", "0", ANY, 100), ("step", 0, "", 100)]
     ask(source, BackupHoldRequest(1, False))
     source.forget("backup")
-    assert (source.floors(is_low_on_space=False), source.holds.until_s, source.sender.calls[-1]) == (
-        [],
-        -inf,
-        ("forget", "0"),
-    )
+    assert (source.holds.until_s, source.sender.calls[-1]) == (-inf, ("forget", "0"))
+    for source.now_s, floors in ((159, [7]), (160, [])):
+        assert source.floors(is_low_on_space=False) == floors
 
 
 def test_backup_retains_a_bounded_log_and_none_while_space_is_low(source):
