@@ -126,7 +126,7 @@ def dead_letter(
     message_id = move(chunk, segment, target, dead, why=why)
     if not is_final:
         forwards.remember(chunk, segment, target, message_id)
-    if work.level >= DEAD_LETTER_OVERFLOW_LEVEL and target.settings.overflow != "reject":
+    if target.settings.overflow != "reject":
         assert isinstance(work, UnitOfWork)
         evictions, _ = oldest_ready(work, target, excess, target.excess_bytes(0))
         evict(work, target, evictions, (*sources, chunk.queue.name))

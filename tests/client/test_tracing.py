@@ -144,7 +144,7 @@ class UnprintableError(Exception):
 
 @pytest.mark.parametrize(
     ("error", "error_type"),
-    [(KeyError(), "KeyError"), (UnprintableError(), "UnprintableError"), (RetryLater(0), None), (SystemExit(), None)],
+    [(KeyError(), "KeyError"), (UnprintableError(), "UnprintableError"), (RetryLater(60), None), (SystemExit(), None)],
 )
 async def test_span_of_a_block_records_only_failures(queue, spans, error, error_type):
     await queue.send("x", attributes={"traceparent": 7})
@@ -155,7 +155,7 @@ async def test_span_of_a_block_records_only_failures(queue, spans, error, error_
             raise error
     (process,) = spans.get_finished_spans()
     assert (process.attributes.get("error.type"), process.status.is_ok) == (error_type, error_type is None)
-    assert [item["state"] for item in await queue.peek()] == ["delayed"]
+    assert [item["state"] for item in await queue.peek()] == ["ready" if type(error) is SystemExit else "delayed"]
 
 
 @pytest.mark.slow

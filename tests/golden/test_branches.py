@@ -36,8 +36,9 @@ def notices(log):
 def likeliest_first(branch):
     """The logs of the branch's level and of those below it, which have entries that take the old branch."""
     yield from read(old_branches.NAME)
-    levels = [branch.level - 1, branch.level, *range(branch.level - 2, symbols.LEVEL_MIN - 1, -1)]
-    for level in levels:
+    nearest = [*read(level) for level in (branch.level - 1, branch.level) if level >= symbols.LEVEL_MIN]
+    yield from sorted(nearest, key=lambda log: not log.script.name.startswith("directed"))  # those are far fewer
+    for level in range(branch.level - 2, symbols.LEVEL_MIN - 1, -1):
         yield from read(level)
 
 
