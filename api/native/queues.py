@@ -125,7 +125,7 @@ class BalanceOut(msgspec.Struct):
             describe(
                 "The counts from before a message last entered the queue while it had no ready, leased or delayed one: "
                 "expired, cancelled, dropped and purged as in left_by, and given_up, moved_in and moved_out. "
-                "Only when you get a single queue, from level 14 on."
+                "From level 14 on. A list of queues may omit it."
             ),
         ]
         | UnsetType
@@ -152,6 +152,10 @@ class QueueOut(msgspec.Struct, kw_only=True):
     last_id: Annotated[Count, describe("No message of this queue has a higher id. It rises by 1 with each message.")]
     old_default_retention: (
         Annotated[bool, describe("Present and true if retention_ms is merely the default of release 0.6 and earlier.")]
+        | UnsetType
+    ) = UNSET
+    dead_letter_queues: (
+        Annotated[list[str], describe("Where its dead letters go: by its setting, and from its subscriptions.")]
         | UnsetType
     ) = UNSET
     stopped: Annotated[StoppedOut, describe("Why its dead letters stay in it.")] | UnsetType = UNSET
@@ -363,6 +367,7 @@ def _queue(info: QueueInfo, too_new: list[str], stop: Interruption | None) -> Qu
         balance=_balance(info) if isinstance(info, QueueInfoWithLedger) else UNSET,
         last_id=info.last_id,
         old_default_retention=info.settings.has_old_default_retention or UNSET,
+        dead_letter_queues=info.dead_letter_queues or UNSET,
         stopped=stopped_out(stop),
         active=info.active or UNSET,
         filters=[_filter(filter_index) for filter_index in info.filter_indexes] or UNSET,

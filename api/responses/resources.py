@@ -238,6 +238,7 @@ class QueueOut(TypedDict):
     balance: NotRequired[BalanceOut]
     last_id: int
     old_default_retention: NotRequired[bool]
+    dead_letter_queues: NotRequired[list[str]]
     stopped: NotRequired[StoppedOut]
     active: NotRequired[str]
     filters: NotRequired[list[QueueFilterOut]]

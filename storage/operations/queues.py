@@ -188,6 +188,12 @@ class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=32):
         """The counters of message events, by name."""
         return msgspec.structs.asdict(self.counts)
 
+    @property
+    def dead_letter_queues(self) -> list[str]:
+        """The other queues in which its dead letters may be."""
+        name = self.settings.dead_letter_queue
+        return [] if name is None else [name]
+
 
 class QueueInfoWithLedger(QueueInfo, frozen=True, tag=290):
     """The settings, counts and ledger of a queue. From level 13."""
@@ -200,15 +206,24 @@ class QueueInfoWithLedger(QueueInfo, frozen=True, tag=290):
 
 
 class QueueInfoWithBatch(QueueInfoWithLedger, frozen=True, tag=292):
-    """The settings, counts and ledger of a queue, and the start of its latest batch. From level 14."""
+    """The settings, counts and ledger of a queue, and the start of its latest batch. From level 14.
+
+    A list of queues uses this class only for those that have `dead_copy_queues`.
+    """
 
     batch_start: BatchStart = msgspec.field(default_factory=BatchStart)
+    dead_copy_queues: list[str] = []
+    """The dead-letter queues of its subscriptions that have got copies which it could not take."""
+
+    @property
+    def dead_letter_queues(self) -> list[str]:
+        return list(dict.fromkeys(super().dead_letter_queues + self.dead_copy_queues))
 
 
 class QueueList(msgspec.Struct, array_like=True, frozen=True, tag=33):
     """Queues in order of name."""
 
-    queues: list[QueueInfo | QueueInfoWithLedger]
+    queues: list[QueueInfo | QueueInfoWithLedger | QueueInfoWithBatch]
 
 
 QueueOperation = PutQueue | DeleteQueue | PurgeQueue

@@ -34,7 +34,7 @@ from trimaran.storage.queries.background_work import queues_with_background_work
 from trimaran.storage.records import Queue
 from trimaran.storage.roles import split_kind
 from trimaran.storage.rules import filter_indexes
-from trimaran.storage.work import batch_starts, ledgers
+from trimaran.storage.work import batch_starts, dead_copy_queues, ledgers
 from trimaran.storage.work.limiters import Limiter
 
 OLDEST_LOOKED_AT = 16
@@ -46,7 +46,9 @@ def answer(state: State, query: QueueQuery) -> Outcome:
     match query:
         case GetQueue():
             queue = find_queue(state, query.queue)
-            return Refused(QUEUE_NOT_FOUND) if queue is None else _info_with_batch(state, queue)
+            if queue is None:
+                return Refused(QUEUE_NOT_FOUND)
+            return _with_batch(state, queue, _info_with_filter_indexes(state, queue))
         case ListQueues():
             return _list_queues(state, query)
 
@@ -108,11 +110,14 @@ def is_unindexed(state: State, receive: Receive, next_id: int) -> bool:
     return filter_indexes.end_of_indexed(state, queue, filter_index) < next_id
 
 
-def _info_with_batch(state: State, queue: Queue) -> QueueInfo:
-    info = _info_with_filter_indexes(state, queue)
-    if read_level(state) >= BATCH_STARTS_LEVEL:
-        return QueueInfoWithBatch(**msgspec.structs.asdict(info), batch_start=batch_starts.read(state, queue))
-    return info
+def _with_batch(state: State, queue: Queue, info: QueueInfo) -> QueueInfo:
+    if read_level(state) < BATCH_STARTS_LEVEL:
+        return info
+    return QueueInfoWithBatch(
+        **msgspec.structs.asdict(info),
+        batch_start=batch_starts.read(state, queue),
+        dead_copy_queues=dead_copy_queues.read(state, queue),
+    )
 
 
 def _info(state: State, queue: Queue) -> QueueInfo:
@@ -183,6 +188,8 @@ def _list_queues(state: State, query: ListQueues) -> QueueList:
             break
         queue = records.decode_queue(record)
         info = _info(state, queue)
+        if dead_copy_queues.read(state, queue):
+            info = _with_batch(state, queue, info)
         if query.oldest:
             oldest_ms, read_bytes = _oldest(state, queue)
             info = msgspec.structs.replace(info, oldest_ms=oldest_ms)

@@ -15,6 +15,7 @@ types may not, because stores of older releases are decoded with them.
     Vl NAME              Losses     the messages that a queue has lost recently
     Vn NAME              Ledger     a queue's moves, which complete its counts to a balance
     VB NAME              BatchStart a queue's failures before its latest batch
+    VD NAME              list[str]  the queues that hold copies which a queue could not take
     Vu NAME              TopicCounts  the messages of a topic that no queue has stored
     Vo NUMBER CHUNK      Origin     where the messages of a chunk were first sent, if they arrived by a move
     r NUMBER RANK (PLACE) CHUNK  -  a ready mark: the chunk with the first such key is received next (see below)

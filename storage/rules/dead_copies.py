@@ -11,6 +11,7 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records import DeadLetterInfo, Queue
 from trimaran.storage.rules.capacity import check_quotas, full_refusal
 from trimaran.storage.rules.dead_letters import OVERFLOW, Load, can_take, dead_info, dead_letter
+from trimaran.storage.work import dead_copy_queues
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -37,6 +38,7 @@ def move_on(work: UnitOfWork, subscribed: Queue, first_id: int, target: Queue, c
         assert chunk is not None, "the copies have just arrived, in chunks of their own"
         with chunk:
             dead_letter(chunk, chunk.segments[0], target, REASONS[cause])
+    dead_copy_queues.add(work.state, subscribed, target.name)
 
 
 def mark_orphans(work: UnitOfWork, target: Queue, first_id: int, missing: str) -> None:

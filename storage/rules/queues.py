@@ -42,7 +42,17 @@ from trimaran.storage.rules.reordering import schedule_delays
 from trimaran.storage.rules.workflows.cleanup import queue_deleted
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.subscription_queues import is_subscription_queue
-from trimaran.storage.work import activity, authorities, batch_starts, ledgers, limiters, owners, usage, used_ids
+from trimaran.storage.work import (
+    activity,
+    authorities,
+    batch_starts,
+    dead_copy_queues,
+    ledgers,
+    limiters,
+    owners,
+    usage,
+    used_ids,
+)
 from trimaran.storage.work.numbers import first_message_id, queue_number
 from trimaran.storage.work.ranks import start_reranking
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -201,6 +211,7 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
     work.state.delete(keys.LOSSES + name.encode())
     ledgers.forget(work.state, queue)
     batch_starts.forget(work.state, queue)
+    dead_copy_queues.forget(work.state, queue)
     update_index(work.state, references_of(queue), {})
     unlink(work, name)
     queue_deleted(work, name)

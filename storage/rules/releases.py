@@ -18,11 +18,14 @@ It has no jitter, so that messages that have failed together stay in one segment
 
 def nack_delay_ms(chunk: OpenChunk, segment: Segment, nack: Nack) -> int:
     """Return how long nacked messages wait."""
-    if nack.delay_ms >= 0:
-        return nack.delay_ms
     backoff = chunk.queue.settings.backoff
     if chunk.work.level >= DEFAULT_BACKOFF_LEVEL:
-        backoff = None if nack.unseen else backoff or DEFAULT_BACKOFF
+        # A delay of one millisecond only says that a handler has run, so that no rate limit refunds the delivery.
+        if nack.unseen and nack.delay_ms <= 1:
+            return 0
+        backoff = backoff or DEFAULT_BACKOFF
+    if nack.delay_ms >= 0:
+        return nack.delay_ms
     return 0 if backoff is None else backoff_ms(backoff, segment.attempts, segment.token, chunk.id + segment.first)
 
 

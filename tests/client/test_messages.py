@@ -18,7 +18,7 @@ from trimaran.client import leases, messages
 
 @pytest.fixture
 async def queue(client: AsyncClient) -> AsyncQueue[str]:
-    return await client.queue("q", str).create()
+    return await client.queue("q", str).create(backoff={"base_ms": 0})
 
 
 async def state(queue: AsyncQueue[str]) -> list[tuple[str, str]]:
@@ -123,7 +123,7 @@ async def test_prefetch_batches_acks(queue: AsyncQueue[str], node: Gateway) -> N
 
 
 async def test_batch_loop_keeps_a_fifo_group_in_order_after_a_failure(client: AsyncClient) -> None:
-    queue = await client.queue("payments", str).create(fifo=True)
+    queue = await client.queue("payments", str).create(fifo=True, backoff={"base_ms": 0})
     await queue.send_batch(["charge", "refund"], group="ann")
     done = list[str]()
     while batch := await queue.receive_batch(10, wait=0):
@@ -445,7 +445,8 @@ async def test_lease_deadline_is_the_one_that_the_node_reports(
             assert before_s <= message.lease_deadline_s - expected_s <= leases.now_s()
 
 
-async def test_failed_message_is_delayed_on_a_default_queue(queue: AsyncQueue[str]) -> None:
+async def test_failed_message_is_delayed_on_a_default_queue(client: AsyncClient) -> None:
+    queue = await client.queue("q", str).create()
     await queue.send("bad")
     async with (await queue.receive_batch())[0]:
         raise ConnectionError

@@ -301,3 +301,19 @@ def test_wait_covers_the_workflow_steps_that_are_to_come():
             client.queue("second").wait_until_done(0)
         client.run_until_idle()
         assert client.queue("second").wait_until_done(0).succeeded
+
+
+async def test_copies_that_a_queue_missed_count_as_its_dead_letters_while_a_subscription_names_their_queue(client):
+    queue = await client.queue("q").create(messages_max=1)
+    await client.queue("missed").create()
+    topic = await client.topic("t").create()
+    await client.request("PUT", "/v1/topics/t/subscriptions/s", {"queue": "q", "dead_letter_queue": "missed"})
+    for body in "abc":
+        await topic.publish(body)
+    await ack(queue)
+    outcome = await queue.wait_until_done(30)
+    assert (outcome.dead_in, outcome.dead_removed) == ({"missed": 2}, 0)
+    problems = (await client.request("GET", "/v1/problems"))["problems"]
+    assert [each["queue"] for each in problems if each["code"] == "dead-letters"] == ["missed"]
+    await client.request("PUT", "/v1/topics/t/subscriptions/s", {"queue": "q"})
+    assert "dead_letter_queues" not in await queue.info()

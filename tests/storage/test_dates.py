@@ -16,7 +16,7 @@ from trimaran.storage.operations.transactions import Committed
 DURATIONS = {
     *("age_warning_ms", "lease_warning_ms"),
     *("ageing_ms", "base_ms", "dedup_window_ms", "delay_ms", "delete_unused_after_ms", "every_ms", "history_ms"),
-    *("lease_ms", "max_ms", "per_ms", "retention_ms", "timeout_ms", "ttl_ms", "wait_ms", "waited_ms"),
+    *("lease_ms", "max_ms", "per_ms", "retention_ms", "timeout_ms", "ttl_ms", "ttls_ms", "wait_ms", "waited_ms"),
 }
 DATES = {
     *("LastBackup.at_ms", "Restore.restored_to_ms", "Options.at_ms", "Options.occurrence_ms"),

@@ -134,6 +134,7 @@ def test_default_backoff_doubles_from_one_second_to_fifteen(shard):
         (14, None, {"unseen": True}, 0),
         (14, Backoff("fixed", 50, jitter_percent=0), {"unseen": True}, 0),
         (14, None, {"unseen": True, "delay_ms": 7}, 7),
+        (14, None, {"unseen": True, "delay_ms": 1}, 0),
         (13, None, {}, 0),
         (13, Backoff("fixed", 50, jitter_percent=0), {"unseen": True}, 50),
     ],

@@ -29,10 +29,10 @@ class PendingWork:
         self._pages: dict[tuple[str, str, str], int | None] = {}
         """For each workflow, the first page of steps that may have a pending one; None if no page has."""
 
-    async def find(self, letters_in: str | None) -> str:
+    async def find(self, letters_in: list[str]) -> str:
         """Describe one pending redrive or workflow, or return "" if there is none.
 
-        `letters_in` names the dead-letter queue, if that may hold dead letters of this queue.
+        `letters_in` names the dead-letter queues that may hold dead letters of this queue.
         """
         async for candidates in self._candidates():
             searches = [self._find_in(name, has_messages, letters_in) for name, has_messages in candidates]
@@ -66,14 +66,14 @@ class PendingWork:
         response = await self._nodes.request("GET", f"/v1/queues?after={quote(after)}&with_background_work=true")
         return response.document["queues"]
 
-    async def _find_in(self, name: str, has_messages: bool, letters_in: str | None) -> str:
+    async def _find_in(self, name: str, has_messages: bool, letters_in: list[str]) -> str:
         with suppress(NotFound):  # The queue or the workflow was deleted meanwhile.
             return (has_messages and await self._redrive(name, letters_in)) or await self._workflow(name)
         return ""
 
-    async def _redrive(self, source: str, letters_in: str | None) -> str:
+    async def _redrive(self, source: str, letters_in: list[str]) -> str:
         for task in (await read_queue(self._nodes, source, "/redrive"))["tasks"]:
-            is_relevant = source in (self._queue, letters_in) or self._queue == task.get("to")
+            is_relevant = source in (self._queue, *letters_in) or self._queue == task.get("to")
             if task["state"] == "running" and is_relevant:
                 return f"redrive {task['task']} of {source} is running"
         return ""

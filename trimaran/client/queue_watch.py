@@ -65,9 +65,9 @@ class QueueOutcome:
 
     Attributes:
         dead: The number of the queue's dead letters, including those of earlier batches.
-        dead_in: That number for each queue that holds some: the queue itself, or its dead-letter queue.
+        dead_in: That number for each queue that holds some: the queue itself, or a dead-letter queue.
         dead_removed: The number of messages that moved to the dead-letter queue, and have since left it without
-            returning.
+            returning to this queue.
         expired: The number of messages that were deleted at the end of their lifetime.
         dropped: The number of messages that were dropped, because the queue was full.
         purged: The number of messages that were purged.
@@ -133,12 +133,13 @@ class QueueWatch:
         if info["backlog"] or info["delayed"]:
             return self._progress(await self._obstacle(info))
         has_moved_letters = info["counts"]["given_up"] > info["dead"]
-        letters_in = info["settings"]["dead_letter_queue"] if has_moved_letters else None
+        # A node of the last release reports only the setting.
+        holders = info.get("dead_letter_queues", [info["settings"]["dead_letter_queue"]])
+        letters_in = list(filter(None, holders)) if has_moved_letters else []
         if pending := await self._pending.find(letters_in):
             return self._progress(pending)
-        dead_in = {self._queue: info["dead"]}
-        if letters_in:
-            dead_in[letters_in] = await self._count_letters(letters_in)
+        moved = {name: await self._count_letters(name) for name in letters_in}
+        dead_in = {self._queue: info["dead"]} | moved
         # These requests read at different times. They describe one state only if no message has come or gone meanwhile.
         again = await self._read()
         if any(again[name] != info[name] for name in _STATE):
@@ -150,7 +151,7 @@ class QueueWatch:
         return QueueOutcome(
             dead=sum(dead_in.values()),
             dead_in={name: count for name, count in dead_in.items() if count},
-            dead_removed=max(0, moved_away - dead_in.get(letters_in or "", 0)),
+            dead_removed=max(0, moved_away - sum(moved.values())),
             **{cause: batch[cause] for cause in LOSS_CAUSES},
         )
 

@@ -149,8 +149,7 @@ class Harness:
                 while not running.done.done():
                     if not shard.is_idle(queues) or running.worker.has_running_tasks:
                         await asyncio.sleep(POLL_S)
-                    # The shortest delay is that of `RetryLater(0)`, whose job counts as due.
-                    elif (due_s := shard.next_due_s(queues)) is not None and (delayed or due_s <= 0.001):
+                    elif delayed and (due_s := shard.next_due_s(queues)) is not None:
                         await self.advance_time(due_s)
                         await asyncio.sleep(0)
                     else:

@@ -124,7 +124,7 @@ async def _takes_dead_letters(call: Call, queue: str) -> bool:
     after = ""
     while True:
         outcome = (await call.do(ListQueues(after, _PAGE))).outcome
-        if any(sends_dead_letters(info, queue) for info in outcome.queues):
+        if any(queue in info.dead_letter_queues or sends_dead_letters(info, queue) for info in outcome.queues):
             return True
         if not outcome.queues:
             return False

@@ -105,8 +105,8 @@ def _dead_letter_queues(scrape: Scrape) -> Iterator[Metric]:
         "trimaran_queue_is_dead_letter_queue", "1 if another queue uses this one as its dead-letter queue.", "queue"
     )
     for queue, _ in _queues(scrape):
-        if queue.settings.dead_letter_queue is not None:
-            targets.add_metric([queue.queue, queue.settings.dead_letter_queue], 1)
+        for target in queue.dead_letter_queues:
+            targets.add_metric([queue.queue, target], 1)
         if queue.queue in scrape.problems.queues.sources:
             holders.add_metric([queue.queue], 1)
     yield from (targets, holders)

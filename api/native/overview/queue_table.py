@@ -81,8 +81,8 @@ class Queues:
             settings = queue.settings
             self.by_name[name] = queue
             self.lower_names.append(name.lower())
-            if settings.dead_letter_queue is not None:
-                self.sources.setdefault(settings.dead_letter_queue, []).append(name)
+            for target in queue.dead_letter_queues:
+                self.sources.setdefault(target, []).append(name)
             if queue.dead or settings.dead_letter_queue or settings.messages_max or settings.bytes_max:
                 self.at_risk.append(queue)
             if (sqs := settings.sqs) and (sqs.get("KmsMasterKeyId") or sqs.get("SqsManagedSseEnabled") == "true"):

@@ -176,7 +176,8 @@ def _other_problems(queues: Queues, batch: list[QueueInfo]) -> Iterator[Finding]
             )
             yield finding("queue-full", what, queue=name, limit=full)
         if name in queues.sources and held:
-            what = f"{name} holds {_dead_letters(held)} from {_names(queues.sources[name])}"
+            failing = [each for each in queues.sources[name] if queues.by_name[each].counts.given_up]
+            what = f"{name} holds {_dead_letters(held)} from {_names(failing or queues.sources[name])}"
             yield finding("dead-letters", what, queue=name, since_ms=queue.oldest_ms)
         if queue.dead:
             what = f"{name} holds {_dead_letters(queue.dead)} that did not move to a dead-letter queue"

@@ -181,6 +181,7 @@ export interface components {
       balance?: components["schemas"]["Balance"];
       last_id: number;
       old_default_retention?: boolean;
+      dead_letter_queues?: string[];
       stopped?: components["schemas"]["Stopped"];
       active?: string;
       filters?: components["schemas"]["QueueFilter"][];

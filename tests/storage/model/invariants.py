@@ -223,7 +223,8 @@ def check_balances(store: Store, queues: Mapping[int, records.Queue]) -> None:
     """From level 13, exactly the existing queues have a ledger, and what entered minus what left is what each holds."""
     balanced = list(queues.values()) if read_level(store) >= BALANCES_LEVEL else []
     assert {key[2:].decode() for key, _ in store.scan(keys.LEDGERS)} == {queue.name for queue in balanced}
-    assert {key[2:].decode() for key, _ in store.scan(keys.BATCH_STARTS)} <= {queue.name for queue in balanced}
+    for prefix in (keys.BATCH_STARTS, keys.DEAD_COPY_QUEUES):
+        assert {key[2:].decode() for key, _ in store.scan(prefix)} <= {queue.name for queue in balanced}
     for queue in balanced:
         ledger = ledgers.read(store, queue)
         assert sum(ledger.entered(queue.counts).values()) - sum(ledger.left(queue.counts).values()) == queue.messages

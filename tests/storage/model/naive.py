@@ -454,8 +454,10 @@ class Naive:
         return stale
 
     def nack_delay_ms(self, queue: Queue, nack: Nack, message: Message) -> int:
-        if nack.delay_ms >= 0 or (nack.unseen and self.level >= 14):
-            return max(0, nack.delay_ms)
+        if nack.unseen and nack.delay_ms <= 1 and self.level >= 14:
+            return 0
+        if nack.delay_ms >= 0:
+            return nack.delay_ms
         if queue.settings.backoff is not None:
             # the rules draw jitter per segment, which the model cannot reproduce, so it uses none
             return backoff_ms(queue.settings.backoff, message.attempts, 0, 0)

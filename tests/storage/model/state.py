@@ -175,6 +175,9 @@ class Queue:
         return all(message.state == "dead" for message in self.messages)
 
     def begin_batch(self) -> None:
+        counts = self.counts
+        if not (counts.given_up or counts.expired or counts.cancelled or counts.dropped or counts.purged):
+            return
         self.before_batch = self.departures + Counter(given_up=self.counts.given_up, moved_in=self.arrivals["moved_in"])
         del self.before_batch["acked"], self.before_batch["before_upgrade"]
         self.old_dead_id = self.next_id if self.count("dead") else 0
