@@ -185,12 +185,12 @@ def chunk_gone(work: Work, queue: Queue, chunk_id: int) -> None:
     if keeps_all:
         return
     if counts_bytes:
-        _make_room(work, queue)
+        _evict_excess(work, queue)
     elif queue.histories > HISTORIES_MAX:
         _forget_one(work, queue)
 
 
-def _make_room(work: Work, queue: Queue) -> None:
+def _evict_excess(work: Work, queue: Queue) -> None:
     """Delete histories until the queue is within its space, or the entry's budget is spent.
 
     The first deletion is free, because one entry may add more histories than the budget has.

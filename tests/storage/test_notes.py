@@ -81,7 +81,7 @@ RESULT_BYTES = HISTORY_BYTES + 10
 
 
 @pytest.fixture
-def room_for_ten() -> Iterator[None]:
+def space_for_ten() -> Iterator[None]:
     with patch.multiple(history, NOTES_BYTES_MAX=10 * RESULT_BYTES + 99, HISTORIES_MAX=3, BARE_HISTORIES_KEPT=2):
         yield
 
@@ -109,7 +109,7 @@ def remembered(shard: Shard, ids: range) -> list[int]:
     return [each for each in ids if not isinstance(answer(shard.store, GetHistory("q", each))[0], Refused)]
 
 
-@pytest.mark.usefixtures("room_for_ten")
+@pytest.mark.usefixtures("space_for_ten")
 def test_results_are_limited_by_their_space_and_at_level_13_by_their_number() -> None:
     shard = jobs(13)
     assert remembered(shard, finish(shard, 5)) == [3, 4, 5]
@@ -122,8 +122,8 @@ def test_results_are_limited_by_their_space_and_at_level_13_by_their_number() ->
     assert remembered(shard, range(1, 16)) == list(range(9, 16))
 
 
-@pytest.mark.usefixtures("room_for_ten")
-def test_results_outlast_a_flood_of_cancellations_and_leave_room_for_the_newest() -> None:
+@pytest.mark.usefixtures("space_for_ten")
+def test_results_outlast_a_flood_of_cancellations_and_leave_space_for_the_newest() -> None:
     shard = jobs()
     results = finish(shard, 4)
     cancelled = finish(shard, 30, None)
@@ -146,7 +146,7 @@ def test_histories_with_and_without_notes_each_last_their_day() -> None:
     assert not list(shard.store.scan(b"Y"))
 
 
-@pytest.mark.usefixtures("room_for_ten")
+@pytest.mark.usefixtures("space_for_ten")
 def test_history_setting_keeps_every_history_and_its_removal_discards_no_new_result() -> None:
     shard = jobs(history_ms=60_000)
     assert len(remembered(shard, finish(shard, 30, None))) == 30
@@ -157,7 +157,7 @@ def test_history_setting_keeps_every_history_and_its_removal_discards_no_new_res
     assert answer(shard.store, AwaitCompletion("q", last))[0].note == "r"
 
 
-@pytest.mark.usefixtures("room_for_ten")
+@pytest.mark.usefixtures("space_for_ten")
 def test_histories_stay_within_their_space_if_one_entry_adds_more_than_it_may_delete() -> None:
     shard = jobs()
     with patch("trimaran.storage.work.unit_of_work.NOTES_FORGET_MAX", 1):

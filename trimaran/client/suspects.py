@@ -86,7 +86,8 @@ class Screen:
         self._holder: _Holder | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._postponing = 0
-        self._postponed_s = self._return_s = -math.inf
+        self._postponed_s = -math.inf
+        self._return_s = -math.inf
 
     def check(self, messages: list[AsyncMessage[Any]]) -> None:
         """Start checking messages that have arrived from one queue. A first delivery needs no check."""

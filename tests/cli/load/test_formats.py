@@ -11,7 +11,7 @@ from tests.cli.test_files import SEND
 from tests.cli.test_input import bodies, node, queue, trimaran
 from tests.storage.harness import at_level
 from trimaran.api.native.messages.send import SendIn
-from trimaran.cli.load import room
+from trimaran.cli.load import capacity
 from trimaran.client.codec import BodyCodec
 
 __all__ = ["node", "queue", "trimaran"]
@@ -104,7 +104,7 @@ async def test_exported_dead_letter_or_received_message_keeps_its_lifetime(node,
 
 @pytest.mark.parametrize("message", EVERY_OPTION[:2], ids=["typed", "routed"])
 async def test_listing_evicts_nothing_from_a_queue_that_lacks_one_byte(node, trimaran, monkeypatch, message):
-    monkeypatch.setattr(room, "PATIENCE_S", 0)
+    monkeypatch.setattr(capacity, "TIMEOUT_S", 0)
     await ask(node, "POST", "/v1/queues/q/messages", message)
     size = (await ask(node, "GET", "/v1/queues/q"))["bytes"]
     await ask(node, "PATCH", "/v1/queues/q", {"bytes_max": 2 * size - 1, "overflow": "drop_oldest"})

@@ -12,7 +12,7 @@ from tests.api.validated_requests import ask
 from tests.cli.test_files import NUMBERS, small_batches
 from tests.cli.test_input import bodies, node, queue, trimaran
 from trimaran import Client as BlockingClient
-from trimaran.cli.load import resume, room
+from trimaran.cli.load import capacity, resume
 from trimaran.cli.load.journal import Journal
 from trimaran.cli.terminal import progress
 from trimaran.cli.terminal.client import Client
@@ -156,8 +156,8 @@ async def test_loss_during_a_send_fails_the_send_or_the_wait(trimaran, send, mon
 
 @pytest.mark.parametrize("overflow", ["drop_oldest", "dead_letter"])
 @pytest.mark.parametrize("limit", ["messages_max", "bytes_max"])
-async def test_send_evicts_nothing_and_continues_when_there_is_room(node, send, monkeypatch, overflow, limit):
-    monkeypatch.setattr(room, "PATIENCE_S", 0)
+async def test_send_evicts_nothing_and_continues_when_there_is_capacity(node, send, monkeypatch, overflow, limit):
+    monkeypatch.setattr(capacity, "TIMEOUT_S", 0)
     await ask(node, "PUT", "/v1/queues/dead", {})
     await send("-a", "colour=red")
     info = await ask(node, "GET", "/v1/queues/q")
@@ -179,7 +179,7 @@ async def test_send_to_a_small_evicting_queue_waits_for_its_consumer(node, send,
                 consumed.append(message.body)
                 message.ack()
 
-    monkeypatch.setattr(room, "time", SimpleNamespace(monotonic=lambda: 0, sleep=consume))
+    monkeypatch.setattr(capacity, "time", SimpleNamespace(monotonic=lambda: 0, sleep=consume))
     assert ((await send())[0], consumed + await bodies(node)) == (0, NUMBERS)
 
 

@@ -11,9 +11,9 @@ import msgspec
 from msgspec.structs import replace
 
 from trimaran.api.responses import QueueOut, SentOut
+from trimaran.cli.load.capacity import wait_for_capacity
 from trimaran.cli.load.journal import Journal, Position, Unconfirmed, checksum_of
 from trimaran.cli.load.resume import after, describe_unconfirmed
-from trimaran.cli.load.room import wait_for_room
 from trimaran.cli.load.spool import Entry, Spool
 from trimaran.cli.terminal.client import Client, Refused, Unavailable, path_of
 from trimaran.cli.terminal.messages import describe_sent
@@ -51,7 +51,7 @@ class Sender:
                 rest = batch
                 while rest:
                     at_least = len(rest) if self._spool.is_one_batch else 1
-                    count = wait_for_room(self._client, self._info, rest, at_least=at_least)
+                    count = wait_for_capacity(self._client, self._info, rest, at_least=at_least)
                     self._send(rest[:count])
                     rest = rest[count:]
                     progress.sent(self.position.count, self._spool.count)

@@ -1,4 +1,4 @@
-"""Keeps a load from evicting messages: a queue that evicts gets only as many rows as it has room for."""
+"""Keeps a load from evicting messages: a queue that evicts gets only as many rows as it has capacity for."""
 
 import time
 from bisect import bisect_right
@@ -15,12 +15,12 @@ from trimaran.cli.terminal.output import CommandError, printable
 from trimaran.cli.terminal.polling import POLL_S
 from trimaran.storage.properties import AttributeType, Properties, encode_properties
 
-PATIENCE_S = 10.0
+TIMEOUT_S = 10.0
 """How long the queue may stay full before the load stops."""
 _NUMBER_BYTES_MAX = 9
 
 
-def wait_for_room(client: Client, queue: QueueOut, batch: list[Entry], *, at_least: int) -> int:
+def wait_for_capacity(client: Client, queue: QueueOut, batch: list[Entry], *, at_least: int) -> int:
     """Wait until `at_least` of the batch's first messages evict nothing, and return how many do. Raises `CommandError`.
 
     A queue that rejects instead of evicting makes this check itself.
@@ -29,23 +29,24 @@ def wait_for_room(client: Client, queue: QueueOut, batch: list[Entry], *, at_lea
     if settings["overflow"] == "reject" or not (settings["messages_max"] or settings["bytes_max"]):
         return len(batch)
     sizes = list(accumulate(map(_stored_bytes, batch))) if settings["bytes_max"] else []
-    until_s = time.monotonic() + PATIENCE_S
+    until_s = time.monotonic() + TIMEOUT_S
     while True:
         queue = client.request("GET", path_of("queue", queue["queue"]), returns=QueueOut)
         settings = queue["settings"]
         held = queue["ready"] if settings["count_only_ready"] else queue["balance"]["held"]
-        room = dict.fromkeys(("messages_max", "bytes_max"), len(batch))
+        capacity = dict.fromkeys(("messages_max", "bytes_max"), len(batch))
         if settings["messages_max"]:
-            room["messages_max"] = min(len(batch), settings["messages_max"] - held)
+            capacity["messages_max"] = min(len(batch), settings["messages_max"] - held)
         if settings["bytes_max"] and sizes:
-            room["bytes_max"] = bisect_right(sizes, settings["bytes_max"] - queue["bytes"])
-        limit = min(room, key=room.__getitem__)
-        if room[limit] >= at_least:
-            return room[limit]
-        if not queue["balance"]["held"] or time.monotonic() >= until_s:
+            capacity["bytes_max"] = bisect_right(sizes, settings["bytes_max"] - queue["bytes"])
+        limit = min(capacity, key=capacity.__getitem__)
+        if capacity[limit] >= at_least:
+            return capacity[limit]
+        is_empty = not queue["balance"]["held"]
+        if is_empty or time.monotonic() >= until_s:
             raise CommandError(
-                f"queue {printable(queue['queue'])} has no room for the next rows, and a load evicts no message: "
-                f"{limit} is {settings[limit]:,}.\nRaise {limit}, or let a consumer make room."
+                f"queue {printable(queue['queue'])} has no capacity for the next rows, and a load evicts no message: "
+                f"{limit} is {settings[limit]:,}.\nRaise {limit}{'' if is_empty else ', or start a consumer'}."
             )
         time.sleep(POLL_S)
 
