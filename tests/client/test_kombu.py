@@ -162,13 +162,25 @@ async def test_close_flushes_pending_acks(run: Any) -> None:
 async def test_reject_requeues_or_dead_letters(run: Any) -> None:
     def check(scenario: Scenario) -> None:
         scenario.send("q", "x")
-        scenario.client.queue("q").create(backoff={"base_ms": 0})
         with scenario.consumer("q"):
             scenario.next().requeue()
             message = scenario.next()
             assert message.delivery_info["redelivered"]
             message.reject()
         assert scenario.states("q") == ["dead"]
+
+    await run(check)
+
+
+@pytest.mark.parametrize(("backoff", "requeues"), [(None, 2), ({}, 1)])
+async def test_requeue_waits_from_the_second_time_or_with_a_backoff(run: Any, backoff, requeues) -> None:
+    def check(scenario: Scenario) -> None:
+        scenario.client.queue("q").create(backoff=backoff)
+        scenario.send("q", "x")
+        with scenario.consumer("q"):
+            for _ in range(requeues):
+                scenario.next().requeue()
+        assert scenario.states("q") == ["delayed"]
 
     await run(check)
 

@@ -336,7 +336,13 @@ class ConsumingChannel(Topology):
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
         """With `requeue`, redeliver the message after the queue's backoff. Otherwise dead-letter it."""
-        self._settle(delivery_tag, (lambda message: message.nack("rejected")) if requeue else self._reject).result()
+        self._settle(delivery_tag, self._requeue if requeue else self._reject).result()
+
+    async def _requeue(self, message: AsyncMessage[str]) -> None:
+        """kombu's interface promises an immediate return. The first requeue keeps to that, unless a backoff is set."""
+        infos = (info for info in list(self._infos.values()) if info["queue"] == message.queue.name)
+        is_immediate = message.attempt == 1 and all(info["settings"]["backoff"] is None for info in infos)
+        await message.nack("rejected", delay=0 if is_immediate else None)
 
     def set_traceback(self, delivery_tag: str, traceback: str) -> None:
         """Internal: attach a traceback to a message. The cluster stores the traceback if the message is rejected."""
