@@ -197,8 +197,12 @@ class ConsumingChannel(Topology):
     def deliver(self) -> int:
         """Pass the prefetched messages to their callbacks, and return how many there were."""
         count = 0
-        for receipt in list(self._prefetcher.fetched):
-            if self._limit.is_reached or receipt in self._prefetcher.screen.pending:
+        receipts = list(self._prefetcher.fetched)
+        # One `drain_events` passes on all that has arrived, so it waits until the redelivered messages are checked.
+        if any(receipt in self._prefetcher.screen.pending for receipt in receipts):
+            return 0
+        for receipt in receipts:
+            if self._limit.is_reached:
                 break
             message = self._prefetcher.take_by_receipt(receipt)
             if message is None:
