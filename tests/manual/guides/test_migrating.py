@@ -329,7 +329,7 @@ def test_moved_dead_letters_are_redriven_only_with_a_destination(old, sqs, clien
     client.request("PATCH", "/v1/queues/orders", {"dead_letter_queue": "orders-dead"})  # as in step 1
     programs.start("sqs_bridge.py", url, "orders-dead")
     programs.wait_until(lambda: bodies(dead) == ["failed"])
-    assert not run(["redrive", "start", "orders-dead", "--wait", "--url", client.url])
+    assert run(["redrive", "start", "orders-dead", "--wait", "--url", client.url]) == 1
     assert bodies(dead) == ["failed"]
     (redrive,) = blocks(PAGE, "sh", "6. Move the remaining messages")
     assert not run([*shlex.split(redrive)[1:], "--url", client.url])
