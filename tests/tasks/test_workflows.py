@@ -327,7 +327,9 @@ async def eventually_stuck(client):
 
     async def is_stuck():
         queues = (await client.request("GET", "/v1/queues"))["queues"]
-        return not any(queue["ready"] for queue in queues) and not client._harness._running.worker.has_running_tasks
+        worker = client._harness._running.worker
+        is_busy = worker.has_running_tasks or worker._prefetcher.fetched  # A redelivered job is checked first.
+        return not any(queue["ready"] for queue in queues) and not is_busy
 
     await eventually(is_stuck, "the worker is idle")
 
