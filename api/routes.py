@@ -38,7 +38,7 @@ from trimaran.api.native.messages import (
 )
 from trimaran.api.native.overview import flow
 from trimaran.api.native.problems import report
-from trimaran.api.native.workflows import results, state, upload
+from trimaran.api.native.workflows import control, results, state, upload
 from trimaran.api.openapi import document
 from trimaran.api.openapi.route import DocumentedRoute
 from trimaran.api.stream import endpoint as stream_endpoint
@@ -55,6 +55,7 @@ ROUTES: tuple[DocumentedRoute, ...] = (
     *results.ROUTES,
     *upload.ROUTES,
     *state.ROUTES,
+    *control.ROUTES,
     *redrive.ROUTES,
     *retries.ROUTES,
     *matching.ROUTES,

@@ -176,6 +176,8 @@ DIGEST_SECRETS_LEVEL = 14
 """An encrypted shard keys the digests of dedup ids and idempotency keys (`storage.work.identifiers`)."""
 BATCH_STARTS_LEVEL = 14
 """A queue marks where its latest batch began (`storage.work.batch_starts`)."""
+PIPELINES_LEVEL = 14
+"""Workflows have continuations, signals, a sender and counts by name (`storage.rules.workflows`)."""
 LISTED_LIFETIMES_LEVEL = 14
 """A query returns the lengths of messages' own times to live, and a send may have a routing key."""
 

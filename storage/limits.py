@@ -443,19 +443,22 @@ TIME_ZONE_CHARACTERS_MAX = 64
 """Maximum length of a time zone name: twice that of the longest one."""
 
 WORKFLOW_NODES_MAX = 2_000_000
-"""Maximum steps, chains and groups of a workflow. Each is a record."""
+"""Maximum steps, chains and groups of a workflow, with those of its continuations. Each is a record."""
 
 WORKFLOW_DEPTH_MAX = 500
-"""Maximum nesting of chains and groups. Uploading one node can complete all that enclose it."""
+"""Maximum nesting of chains and groups, also through continuations. One node can complete all that enclose it."""
 
 WORKFLOW_QUEUES_MAX = 100
 """Maximum queues of a workflow. They are listed in its record, which every step rewrites."""
 
 WORKFLOW_NAME_BYTES_MAX = 200
-"""Maximum size of the label of a workflow or a step."""
+"""Maximum size of the label of a workflow or a step, and of the text that shows a step's arguments."""
 
 WORKFLOW_RESULT_BYTES_MAX = 1024 * 1024
 """Maximum size of one step's result: that of the largest message."""
+
+WORKFLOW_SIGNAL_BYTES_MAX = NOTE_BYTES_MAX
+"""Maximum size of a signal's value, which is stored in a record."""
 
 WORKFLOW_RESERVED_BYTES_MAX = 2**36
 """The most that an upload reserves of a quota. It keeps sums of sizes that clients announce within 64 bits."""

@@ -96,7 +96,14 @@ from trimaran.storage.operations.sign_outs import SignOut
 from trimaran.storage.operations.timers import RunTimers, SetCalendar
 from trimaran.storage.operations.topics import DeleteTopic, PutSubscription, TopicOperation
 from trimaran.storage.operations.transactions import Transaction
-from trimaran.storage.operations.workflows.commands import CancelWorkflow, CompleteStep, UploadWorkflow
+from trimaran.storage.operations.workflows.commands import (
+    CancelJob,
+    CancelWorkflow,
+    CompleteStep,
+    ContinueMessage,
+    SendSignal,
+    UploadWorkflow,
+)
 from trimaran.storage.replaced import REPLACING, observe
 from trimaran.storage.rules import (
     access_keys,
@@ -279,7 +286,7 @@ def _run(work: UnitOfWork, operation: Change, bodies: EntryBlock) -> Outcome:
             return _link(work, operation, transact(work, operation, bodies, _dispatch))
         case Publish():
             return _with_keys(work, publish, operation, bodies) if operation.keys else publish(work, operation, bodies)
-        case CompleteStep() | UploadWorkflow() | CancelWorkflow():
+        case CompleteStep() | UploadWorkflow() | ContinueMessage() | CancelWorkflow() | CancelJob() | SendSignal():
             return workflows.apply(work, operation, bodies)
         case FireSchedule():
             if work.level >= SENDERS_LEVEL:

@@ -13,7 +13,7 @@ from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import MESSAGE_ID_MAX, check_existing_name
 from trimaran.api.input.addresses import NODE_NAME
 from trimaran.storage.limits import CONSUMER_BYTES_MAX
-from trimaran.storage.operations.workflows.commands import WORKFLOW_ID
+from trimaran.storage.operations.workflows.commands import SIGNAL_NAME, WORKFLOW_ID
 from trimaran.storage.options import SCHEDULE_NAME
 from trimaran.storage.roles import KEY_ID, PATTERN, is_pattern
 from trimaran.storage.settings import QUEUE_NAME
@@ -74,6 +74,9 @@ PATH_PARAMETERS = frozendict(
     message_id=_number("Use a message_id that a send, a publish or a receive has returned."),
     task=_number("Use the number that was returned when the task started."),
     workflow=_matching(WORKFLOW_ID, "workflow id", "Use 1 to 64 of A-Z a-z 0-9 _ -.", 64),
+    signal=_matching(
+        SIGNAL_NAME, "signal name", "Use 1 to 100 of A-Z a-z 0-9 _ . : -. Start with a letter, digit or _.", 100
+    ),
     producer=_CLIENT_ID,
     consumer=_CLIENT_ID,
     schedule=_matching(SCHEDULE_NAME, "schedule name", "Use 1 to 80 of A-Z a-z 0-9 _ and -.", 80),

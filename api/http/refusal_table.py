@@ -65,7 +65,21 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "There is no such workflow",
         "Check the id and the queue. A finished workflow is kept for the queue's history_ms, or else for a day.",
     ),
-    refusals.WORKFLOW_EXISTS: (409, "Another workflow has this id", "Give each workflow a random id."),
+    refusals.WORKFLOW_EXISTS: (
+        409,
+        "A workflow with other steps has this id",
+        "Choose another id. Only a repetition with the same steps may reuse one, while its workflow is remembered.",
+    ),
+    refusals.SIGNAL_CONFLICT: (
+        409,
+        "The signal already has another value",
+        "A signal takes effect once. To correct a value that a step could not use, send it with replace.",
+    ),
+    refusals.SIGNAL_TOO_LATE: (
+        409,
+        "The wait for this signal has timed out, or the workflow has ended",
+        "GET the workflow for its status.",
+    ),
     refusals.WORKFLOW_INVALID: (400, "The workflow cannot be accepted", "Correct or split it."),
     refusals.WORKFLOW_CANCELLED: (409, "The step's workflow was cancelled", "Ack it without running it."),
     refusals.WORKFLOW_HAS_NO_RESULT: (409, "The workflow has not succeeded", "GET the workflow for its status."),

@@ -70,6 +70,8 @@ class action:  # noqa: N801
     right: Right
     previews_with: Right | None = None
     """A weaker right that is enough for a dry run, because `trimaran diff` needs only a read-only key."""
+    for_sender: bool = False
+    """Whether the right to send is enough for the key that has sent the subject. The function must check that."""
     local: bool = False
     """Whether `consistency=local` lets this node's replica answer."""
     status: int | Mapping[type, int] = 200
@@ -181,7 +183,9 @@ class Action:
         self, call: Call, texts: Mapping[str, str], run: Callable[[], Awaitable[runner.Result]]
     ) -> Awaitable[runner.Result]:
         names = {name: texts[name] for name in self.path_names}
-        return runner.authorized(call, self.route, names, run, self.options.previews_with)
+        options = self.options
+        right = (call.is_dry_run and options.previews_with) or (Right.SEND if options.for_sender else options.right)
+        return runner.authorized(call, self.route, names, run, right)
 
     async def _run(self, call: Call, texts: Mapping[str, str]) -> runner.Result:
         arguments = {name: PATH_PARAMETERS[name].read(name, texts[name]) for name in self.path_names}

@@ -43,20 +43,18 @@ class Result(NamedTuple):
 type Run = Callable[[], Awaitable[Result]]
 
 
-async def authorized(
-    call: Call, route: Route, names: Mapping[str, str], run: Run, previews_with: Right | None = None
-) -> Result:
-    """Run a call if its key has the route's right on the `names` in the path. Audit a change, or its refusal."""
+async def authorized(call: Call, route: Route, names: Mapping[str, str], run: Run, right: Right) -> Result:
+    """Run a call if its key has `right` on the `names` in the path. Audit a change, or its refusal."""
     if call.is_dry_run or route.method == "GET" or route.right not in AUDITED_RIGHTS:
-        check_route(call.grant, route.method, (call.is_dry_run and previews_with) or route.right, names)
+        check_route(call.grant, route.method, right, names)
         return await run()
 
     async def change() -> Result:
         # A key that may only read a resource can still declare it as it is (`api.access.declarations`).
-        need = needs_in_path(route.right, names)[0]
-        reads = DECLARING_ROUTES.get((route.method, route.path), route.right)
+        need = needs_in_path(right, names)[0]
+        reads = DECLARING_ROUTES.get((route.method, route.path), right)
         may_read = call.grant.allows(need._replace(right=reads))
-        check_route(call.grant, route.method, reads if may_read else route.right, names)
+        check_route(call.grant, route.method, reads if may_read else right, names)
         try:
             return await run()
         except Problem as problem:

@@ -129,6 +129,7 @@ class CompletionOut(TypedDict):
     note: NotRequired[str]
     task_checksum: NotRequired[int]
     fate: NotRequired[FinalStateOut]
+    workflow: NotRequired[str]
 
 
 class EffectOut(TypedDict):

@@ -4,6 +4,12 @@
 from typing import Literal, NotRequired, TypedDict
 
 
+class ContinuedOut(TypedDict):
+    uploaded: int
+    nodes: int
+    workflow: str
+
+
 class StepCountsOut(TypedDict):
     total: int
     waiting: int
@@ -23,6 +29,7 @@ class WorkflowSummaryOut(TypedDict):
     steps: StepCountsOut
     created: str
     ended: str | None
+    arguments: NotRequired[str]
 
 
 class WorkflowsOut(TypedDict):
@@ -41,6 +48,11 @@ class FailedStepOut(TypedDict):
     message_id: NotRequired[int]
 
 
+class SignalOut(TypedDict):
+    name: str
+    state: Literal["delivered", "kept", "timed_out", "waiting"]
+
+
 class WorkflowOut(TypedDict):
     workflow: str
     name: str
@@ -49,8 +61,11 @@ class WorkflowOut(TypedDict):
     steps: StepCountsOut
     created: str
     ended: str | None
+    arguments: NotRequired[str]
     failures: list[FailedStepOut]
     blocked_by: list[str]
+    steps_by_name: dict[str, StepCountsOut]
+    signals: list[SignalOut]
 
 
 class WorkflowStepOut(TypedDict):
@@ -59,6 +74,14 @@ class WorkflowStepOut(TypedDict):
     state: str
     queue: NotRequired[str]
     message_id: NotRequired[int]
+    arguments: NotRequired[str]
+    signal: NotRequired[str]
+    message_state: NotRequired[str]
+    attempts: NotRequired[int]
+    due: NotRequired[str]
+    progress: NotRequired[str]
+    error: NotRequired[str]
+    continued_at: NotRequired[int]
 
 
 class WorkflowContainerOut(TypedDict):
@@ -73,3 +96,8 @@ class WorkflowStepsOut(TypedDict):
     steps: list[WorkflowStepOut]
     containers: list[WorkflowContainerOut]
     next: NotRequired[int]
+
+
+class SignalSentOut(TypedDict):
+    state: Literal["delivered", "kept"]
+    duplicate: bool

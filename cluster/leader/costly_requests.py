@@ -12,7 +12,7 @@ from trimaran.storage.limits import ENTRY_COST_MAX
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend, Nack
 from trimaran.storage.operations.transactions import Transaction
-from trimaran.storage.operations.workflows.commands import UploadWorkflow
+from trimaran.storage.operations.workflows.commands import Part
 
 CHEAP_COST_MAX = ENTRY_COST_MAX // 8
 """The highest cost (`storage.operations.traits.Cost`) at which a request still counts as cheap."""
@@ -48,7 +48,7 @@ class CostlyRequests:
         operation = request.operation.inner
         if type(operation) is Transaction and operation.steps:
             operation = operation.steps[0]
-        if not isinstance(operation, Send | Ack | Nack | Extend | UploadWorkflow):
+        if not isinstance(operation, Send | Ack | Nack | Extend | Part):
             return None
         return operation.queue if cost > CHEAP_COST_MAX or operation.queue in self._lines else None
 

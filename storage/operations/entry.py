@@ -84,7 +84,7 @@ from trimaran.storage.operations.traits import (
     management_traits,
 )
 from trimaran.storage.operations.transactions import Committed, Transaction
-from trimaran.storage.operations.workflows.commands import WorkflowOperation, WorkflowUploaded
+from trimaran.storage.operations.workflows.commands import WorkflowOperation, WorkflowOutcome
 from trimaran.storage.operations.workflows.queries import WorkflowQuery, WorkflowQueryOutcome
 from trimaran.storage.rights import Need, Right
 
@@ -276,7 +276,7 @@ Outcome = (
     | SigningKeyList
     | BackupStatus
     | ShardOutcome
-    | WorkflowUploaded
+    | WorkflowOutcome
     | WorkflowQueryOutcome
     | PushTargetPut
     | PushQueryOutcome

@@ -240,6 +240,8 @@ class MessageStatus(msgspec.Struct, array_like=True, frozen=True, tag=56):
     note: str | None = None
     final_state: FinalState | None = None
     """The message's final state, if it has left the queue."""
+    workflow: str = ""
+    """The workflow as which it has continued, while that is stored."""
 
     @property
     def is_end(self) -> bool:

@@ -16,8 +16,10 @@ from trimaran.storage.operations.messages import (
 )
 from trimaran.storage.operations.refusals import MESSAGE_NOT_FOUND, QUEUE_NOT_FOUND, RESULT_FORBIDDEN, Refused
 from trimaran.storage.records import DEAD, Chunk, Event, History, NoteWithSender, Queue, Segment
+from trimaran.storage.records.workflows import Phase, id_of_job
 from trimaran.storage.work import history, tracebacks
 from trimaran.storage.work.backup import is_skipped
+from trimaran.storage.work.workflows import find_workflow
 
 MOVES_MAX = 16
 """Maximum moves through which a message is followed. Redriven dead letters can move in a cycle."""
@@ -55,7 +57,7 @@ def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
     if not message_id:
         return Refused(MESSAGE_NOT_FOUND)
     found = find_message(state, queue, message_id)
-    note = _find_note(state, queue, message_id)
+    note = find_note(state, queue, message_id)
     if note is not None and is_foreign(state, note.sender, query.sender):
         return Refused(RESULT_FORBIDDEN)
     text = None if note is None else note.text
@@ -63,7 +65,9 @@ def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
         final_state = _final_state(state, queue, message_id)
         if final_state.what == NEVER_SENT:
             return Refused(MESSAGE_NOT_FOUND, final_state=final_state)
-        return MessageStatus(message_id, "", "", text, final_state)
+        workflow = find_workflow(state, id_of_job(queue.name, message_id))
+        continued = "" if workflow is None or workflow.phase is Phase.UPLOADING else workflow.id
+        return MessageStatus(message_id, "", "", text, final_state, continued)
     dead = found[2].dead if found[2].due_ms == DEAD else None
     return MessageStatus(message_id, state_of(found[2]), "" if dead is None else dead.reason, text)
 
@@ -98,7 +102,8 @@ def _last_with_key(state: State, queue: Queue, key: str) -> int:
     return max((keys.read_u64(each[0][-8:]) for each in found if each is not None), default=0)
 
 
-def _find_note(state: State, queue: Queue, message_id: int) -> NoteWithSender | None:
+def find_note(state: State, queue: Queue, message_id: int) -> NoteWithSender | None:
+    """Return the note on a message, if it has one."""
     found = state.get(keys.note_key(queue.number, message_id)) if queue.notes_bytes else None
     return None if found is None else records.decode_note(found)
 
@@ -134,7 +139,7 @@ def _final_event(state: State, queue: Queue, message_id: int) -> Event:
     ends = [] if kept is None else [event for event in kept[1] if event.what in history.FINAL_EVENTS]
     if ends:
         return ends[-1]
-    note = _find_note(state, queue, message_id)
+    note = find_note(state, queue, message_id)
     if note is not None and note.acked_ms:
         return Event(0, 1, note.acked_ms, history.ACKED)
     if message_id < queue.purged_id:

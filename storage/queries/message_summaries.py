@@ -107,7 +107,7 @@ class Page:
     def add(self, message: Located, stored: StoredMessage, call: Call | None) -> None:
         """Append the summary of a message."""
         chunk_id, chunk, segment, message_id = message
-        error = self._last_error(message)
+        error = self.last_error(message)
         task = TaskSummary(
             is_retrying=is_retrying(segment, call),
             is_nacked=is_nacked(segment),
@@ -133,7 +133,8 @@ class Page:
         last_id = self._queue.next_id - 1
         return Browsed(self.messages, total, resume, self._tasks, last_id)
 
-    def _last_error(self, message: Located) -> str:
+    def last_error(self, message: Located) -> str:
+        """Return why a message's last attempt has failed; "" if none has, or if it is dead."""
         segment = message.segment
         if not (segment.attempts or is_nacked(segment)) or segment.due_ms == DEAD:
             return ""

@@ -1,40 +1,53 @@
-"""Queries for the state and the results of workflows."""
+"""Queries for the state of workflows and their steps."""
 
 from itertools import islice
 
-from trimaran.storage import block, keys
+from msgspec.structs import replace
+
+from trimaran.storage import keys
+from trimaran.storage.authorities import lineage
 from trimaran.storage.base.protocols import State
-from trimaran.storage.limits import ID_END
-from trimaran.storage.lookup import find_message, find_queue, read_messages
+from trimaran.storage.limits import WORKFLOW_NAME_BYTES_MAX, fits
+from trimaran.storage.lookup import find_message, find_queue, state_of
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID
 from trimaran.storage.operations.workflows.queries import (
+    FindWorkflow,
     GetWorkflow,
     ListSteps,
     ListWorkflows,
     ReadStepInput,
-    ResultItem,
-    ResultPage,
+    SignalState,
+    StepMessage,
     StepPage,
+    Submission,
     WorkflowInfo,
     WorkflowList,
     WorkflowQuery,
 )
-from trimaran.storage.placement import find_ownership
-from trimaran.storage.queries.final_states import is_foreign
+from trimaran.storage.placement import find_ownership, listed
+from trimaran.storage.queries.final_states import find_note
+from trimaran.storage.queries.message_summaries import Located, Page
+from trimaran.storage.queries.workflow_results import PAGE_BYTES_MAX, read_input, read_result
 from trimaran.storage.records import workflows as stored
-from trimaran.storage.records.workflows import NO_NODE, STATUSES, NodeState, Workflow
-from trimaran.storage.work.workflow_steps import find_step, is_cancelled
-from trimaran.storage.work.workflows import find_catalog, find_content, find_workflow_through, read_node, read_workflow
+from trimaran.storage.records.workflows import NO_DETAILS, NO_NODE, STATUSES, Node, NodeState, Phase, Signal, Workflow
+from trimaran.storage.work.workflows import (
+    find_catalog,
+    find_node,
+    find_workflow,
+    find_workflow_through,
+    read_details,
+    read_node,
+    read_sender,
+    read_workflow,
+)
 
 FAILURES_MAX = 20
+NAMES_MAX = 50
+"""Maximum names of steps, and of signals, in the description of a workflow."""
 LIST_MAX = 200
-PAGE_NODES_MAX = 500
-"""Maximum nodes that are read for one page of a result, so that it takes a few milliseconds."""
-PAGE_BYTES_MAX = 512 * 1024
-"""A page of a result also ends once it has reached this size."""
 
 
 def answer(state: State, query: WorkflowQuery) -> tuple[Outcome, bytes]:
@@ -42,40 +55,107 @@ def answer(state: State, query: WorkflowQuery) -> tuple[Outcome, bytes]:
     if isinstance(query, ListWorkflows):
         return _list(state, query), b""
     if isinstance(query, ReadStepInput):
-        return _read_input(state, query)
+        return read_input(state, query)
     if not WORKFLOW_ID.fullmatch(query.workflow):
         return Refused(refusals.MALFORMED), b""
+    if isinstance(query, FindWorkflow):
+        found = find_workflow(state, query.workflow)
+        return _page(state, [found] if found and listed(state, query.patterns)(found.queues[0]) else []), b""
     workflow = find_workflow_through(state, find_ownership(state), query.queue, query.workflow)
     if workflow is None:
         return Refused(refusals.WORKFLOW_NOT_FOUND), b""
     if isinstance(query, GetWorkflow):
-        return _describe(state, workflow), b""
+        is_valid = fits(query.name, WORKFLOW_NAME_BYTES_MAX)
+        return _describe(state, workflow, query.name) if is_valid else Refused(refusals.MALFORMED), b""
     if isinstance(query, ListSteps):
         return _list_steps(state, workflow, query), b""
     if workflow.status != "succeeded":
         return Refused(refusals.WORKFLOW_HAS_NO_RESULT), b""
-    return _read_result(state, workflow, 0, query.start, only_final=True, sender=query.sender)
+    return read_result(state, workflow, 0, query.start, only_final=True, sender=query.sender)
 
 
-def _describe(state: State, workflow: Workflow) -> WorkflowInfo:
+def _describe(state: State, workflow: Workflow, only_name: str) -> WorkflowInfo:
     """List the step that ended the workflow first, and then the dead steps before the failed ones."""
     indexed = islice(state.scan(stored.failures_prefix(workflow.number)), FAILURES_MAX)
     numbers = dict.fromkeys([workflow.cause, *(keys.read_u32(key[-4:]) for key, _ in indexed)])
     failures = [read_node(state, workflow, number) for number in numbers if number != NO_NODE][:FAILURES_MAX]
     queues = workflow.queues if workflow.steps[NodeState.BLOCKED] else []
     blocking = [name for name in queues if state.first(stored.blocked_prefix(name) + keys.u32(workflow.number))]
-    return WorkflowInfo(workflow, failures, blocking)
+    counts = {
+        name: stored.decode_counts(record)
+        for name, record in _by_name(state, stored.counts_key(workflow.number, ""), only_name)
+        if name == (only_name or name)
+    }
+    signals = {
+        name: signal_state
+        for name, record in _by_name(state, stored.signal_key(workflow.number, ""))
+        if (signal_state := _signal_state(state, workflow, name, stored.decode_signal(record)))
+    }
+    return WorkflowInfo(workflow, failures, blocking, _submission(state, workflow), counts, signals)
+
+
+def _by_name(state: State, prefix: bytes, start: str = "") -> list[tuple[str, bytes]]:
+    found = islice(state.scan(prefix + start.encode()), NAMES_MAX)
+    return [(key[len(prefix) :].decode(), record) for key, record in found]
+
+
+def _signal_state(state: State, workflow: Workflow, name: str, signal: Signal) -> SignalState | None:
+    """Return None if the signal can no longer have an effect, because its workflow has ended."""
+    if signal.value is not None:
+        return "kept" if signal.node == NO_NODE else "delivered"
+    if workflow.is_cancelled:
+        return None
+    step = read_node(state, workflow, signal.node)
+    message = _message_of(state, step)
+    is_waiting = step.state is NodeState.BLOCKED or (message is not None and message.state == "delayed")
+    is_same_step = read_details(state, workflow, step.number).signal == name
+    return "waiting" if is_waiting and is_same_step and workflow.phase is Phase.RUNNING else "timed_out"
+
+
+def _submission(state: State, workflow: Workflow) -> Submission:
+    first = state.first(stored.details_prefix(workflow.number))
+    details = NO_DETAILS if first is None else stored.decode_details(first[1])
+    return Submission(list(lineage(state, read_sender(state, workflow))), details.arguments)
 
 
 def _list_steps(state: State, workflow: Workflow, query: ListSteps) -> StepPage:
+    page = StepPage(workflow, [], None, _submission(state, workflow), {}, {})
     numbers = range(max(0, query.start), workflow.uploaded)
-    nodes = [read_node(state, workflow, number) for number in numbers[:LIST_MAX]]
-    resume = numbers[LIST_MAX] if len(numbers) > LIST_MAX else None
-    if not query.with_containers:
-        return StepPage(workflow, [each for each in nodes if each.kind == "step"], resume)
-    while nodes and nodes[0].parent != NO_NODE:
-        nodes.insert(0, read_node(state, workflow, nodes[0].parent))
-    return StepPage(workflow, nodes, resume)
+    resume = None
+    size = 0
+    for count, number in enumerate(numbers):
+        if count == LIST_MAX or size >= PAGE_BYTES_MAX:
+            resume = number
+            break
+        node = find_node(state, workflow, number)
+        if node is None or not (query.with_containers or node.kind == "step"):
+            continue
+        page.steps.append(node)
+        if (details := read_details(state, workflow, number)) is not NO_DETAILS:
+            page.details[number] = details
+        if (message := _message_of(state, node)) is not None:
+            page.messages[number] = message
+            size += len(message.note or "")
+    nodes = page.steps
+    while query.with_containers and nodes and nodes[0].parent != NO_NODE:
+        if (parent := read_node(state, workflow, nodes[0].parent)).kind not in ("chain", "group"):
+            break  # a continuation is listed as a tree of its own
+        nodes.insert(0, parent)
+    return replace(page, resume=resume)
+
+
+def _message_of(state: State, step: Node) -> StepMessage | None:
+    queue = find_queue(state, step.queue) if step.queue_number else None
+    if not queue or queue.number != step.queue_number or not (found := find_message(state, queue, step.message_id)):
+        return None
+    segment = found[2]
+    note = find_note(state, queue, step.message_id)
+    error = Page(state, queue).last_error(Located(*found, step.message_id))
+    return StepMessage(state_of(segment), segment.attempts, max(segment.due_ms, 0), note.text if note else None, error)
+
+
+def _page(state: State, workflows: list[Workflow], resume: int | None = None) -> WorkflowList:
+    return WorkflowList(workflows, resume, [_submission(state, each) for each in workflows])
 
 
 def _list(state: State, query: ListWorkflows) -> WorkflowList | Refused:
@@ -90,58 +170,7 @@ def _list(state: State, query: ListWorkflows) -> WorkflowList | Refused:
     start = query.start
     while found := [last[0][-4:] for prefix in prefixes if (last := state.floor(prefix, keys.u32(start)))]:
         if len(page) == query.limit:
-            return WorkflowList(page, start)
+            return _page(state, page, start)
         page.append(read_workflow(state, keys.read_u32(max(found))))
         start = page[-1].number - 1
-    return WorkflowList(page)
-
-
-def _read_input(state: State, query: ReadStepInput) -> tuple[Outcome, bytes]:
-    if (queue := find_queue(state, query.queue)) is None:
-        return Refused(refusals.QUEUE_NOT_FOUND), b""
-    if not 0 <= query.message_id < ID_END or (message := find_message(state, queue, query.message_id)) is None:
-        return Refused(refusals.MESSAGE_NOT_FOUND), b""
-    if is_cancelled(state, message[1]):
-        return Refused(refusals.WORKFLOW_CANCELLED), b""
-    if (found := find_step(state, queue.number, message[0], message[1])) is None:
-        return Refused(refusals.WORKFLOW_NOT_FOUND), b""
-    workflow, step = found
-    if query.only_checks or step.source == NO_NODE:
-        return ResultPage([]), b""
-    return _read_result(state, workflow, step.source, query.start, only_final=False)
-
-
-def _read_result(
-    state: State, workflow: Workflow, root: int, start: int, *, only_final: bool, sender: str = ""
-) -> tuple[ResultPage | Refused, bytes]:
-    """Read the result of a node that has succeeded. That of a chain is the result of its last member."""
-    number = max(start, root)
-    end = read_node(state, workflow, root).end
-    items = list[ResultItem]()
-    values = list[block.StoredMessage]()
-    size = 0
-    for _ in range(PAGE_NODES_MAX):
-        if number >= end or size >= PAGE_BYTES_MAX:
-            break
-        node = read_node(state, workflow, number)
-        number = node.end
-        if node.state is NodeState.FAILED:
-            items.append(ResultItem(failure=read_node(state, workflow, node.cause)))
-        elif node.state is not NodeState.SUCCEEDED or (only_final and not node.is_final):
-            # Only a `start` that the client has made up leads to such a node, whose data must not be revealed.
-            continue
-        elif node.kind == "chain":
-            number = node.last_member
-        elif node.kind == "group":
-            items.append(ResultItem(node.members))
-            number = node.number + 1
-        else:
-            chunk = find_content(state, workflow, node)
-            if chunk is not None and is_foreign(state, chunk.sender, sender):
-                return Refused(refusals.RESULT_FORBIDDEN), b""
-            read = () if chunk is None else read_messages(state, chunk, 0, 1)
-            intact = [each for each in read if type(each) is not block.GarbledMessage]
-            items.append(ResultItem(has_value=bool(intact)))
-            values += intact
-            size += sum(each.body_bytes for each in intact)
-    return ResultPage(items, number if number < end else None), block.join(values)
+    return _page(state, page)

@@ -6,9 +6,13 @@ Ci ID                      u32       workflow id → workflow number
 Cw NUMBER                  Workflow
 Cn NUMBER NODE             Node      a step, a chain or a group, numbered in pre-order
 Cd NUMBER NODE             bytes     the digests of the nodes that one operation has uploaded, from NODE on
-Ca NUMBER NODE             -         the agenda: the node has members to start, or its end to report to its parent
+Ca NUMBER NODE             -         the agenda: the node has members to start, its end to report, or is abandoned
 Cf NUMBER STATE NODE       -         a step that is dead or has failed
 Cb NAME 0xff NUMBER NODE   -         a step that is blocked, because the queue NAME is full, over a quota or missing
+Cx NUMBER o                text      the access key that enqueued it; like all `Cx`, written from level 14 on
+Cx NUMBER d NODE           StepDetails   absent if they are empty
+Cx NUMBER n NAME           [int]     the number of steps with this name in each `NodeState`, if it has the record `o`
+Cx NUMBER s NAME           Signal
 c NUMBER NODE              Chunk     a step's message until it is enqueued, and its result once it has succeeded
 """
 
@@ -82,7 +86,10 @@ class Workflow(msgspec.Struct, array_like=True):
     """Its own queue first, and then the other queues of its steps."""
     name: str
     size: int
-    """The number of its nodes, of which `uploaded` are stored."""
+    """The number of its nodes, of which `uploaded` are stored.
+
+    A continuation raises both at its first part. Its numbers lack nodes while it is incomplete or abandoned.
+    """
     created_ms: Instant
     steps: list[int]
     """The number of steps in each `NodeState`."""
@@ -91,7 +98,7 @@ class Workflow(msgspec.Struct, array_like=True):
     cursor: int = NO_NODE
     """While uploading, the chain or group to which the next node belongs. While sweeping, the next node to visit."""
     bytes: int = 0
-    """The size of its chunks."""
+    """The size of its chunks, step details and signals."""
     ending: Ending | None = None
     """The final status, which was decided at `ended_ms`. Parallel steps may still be running."""
     ended_ms: Instant = 0
@@ -126,10 +133,14 @@ class Workflow(msgspec.Struct, array_like=True):
 
 
 class Node(msgspec.Struct, array_like=True):
-    """A step, a chain or a group. Its descendants have the numbers between its own and `end`."""
+    """A step, a chain or a group. Its descendants have the numbers between its own and `end`.
+
+    The kind `continued` is a step that has run. Its only member is its continuation, whose numbers are at the end of
+    the workflow. While that is being uploaded, the node is still a step, and only its `last_member` is set.
+    """
 
     number: int
-    kind: Kind
+    kind: Kind | Literal["continued"]
     end: int
     parent: int = NO_NODE
     depth: int = 0
@@ -159,6 +170,37 @@ class Node(msgspec.Struct, array_like=True):
     reason: str = ""
 
 
+class StepDetails(msgspec.Struct, array_like=True, frozen=True):
+    """What is known about a step from its upload, and never changes."""
+
+    arguments: str = ""
+    """For display. They outlast the message."""
+    signal: str = ""
+    """The name of the signal that completes it, if that arrives before its message's delay ends."""
+
+    @property
+    def size(self) -> int:
+        """The bytes that it adds to its workflow."""
+        return len(self.arguments.encode()) + len(self.signal)
+
+
+class Signal(msgspec.Struct, array_like=True):
+    """A signal that has been sent, or for which a step has begun to wait."""
+
+    node: int = NO_NODE
+    value: str | None = None
+    """JSON. If there is a node too, this is its result."""
+
+    @property
+    def size(self) -> int:
+        """The bytes that it adds to its workflow."""
+        return 0 if self.value is None else WORKFLOW_NODE_BYTES + len(self.value.encode())
+
+
+NO_DETAILS = StepDetails()
+decode_details = msgspec.msgpack.Decoder(StepDetails).decode
+decode_signal = msgspec.msgpack.Decoder(Signal).decode
+decode_counts = msgspec.msgpack.Decoder(list[int]).decode
 decode_catalog = msgspec.msgpack.Decoder(Catalog).decode
 decode_workflow = msgspec.msgpack.Decoder(Workflow).decode
 decode_node = msgspec.msgpack.Decoder(Node).decode
@@ -184,9 +226,44 @@ def workflow_key(number: int) -> bytes:
     return b"Cw" + number.to_bytes(4)
 
 
+def nodes_prefix(number: int) -> bytes:
+    """Prefix of a workflow's nodes."""
+    return b"Cn" + number.to_bytes(4)
+
+
 def node_key(number: int, node: int) -> bytes:
     """Key of a node."""
     return b"Cn" + number.to_bytes(4) + node.to_bytes(4)
+
+
+def extras_prefix(number: int) -> bytes:
+    """Prefix of a workflow's sender, step details, counts and signals."""
+    return b"Cx" + number.to_bytes(4)
+
+
+def sender_key(number: int) -> bytes:
+    """Key of a workflow's sender."""
+    return extras_prefix(number) + b"o"
+
+
+def details_prefix(number: int) -> bytes:
+    """Prefix of the details of a workflow's steps."""
+    return extras_prefix(number) + b"d"
+
+
+def counts_key(number: int, name: str) -> bytes:
+    """Key of the counts of the steps with one name. Without a name, it is also the prefix of all."""
+    return extras_prefix(number) + b"n" + name.encode()
+
+
+def signal_key(number: int, name: str) -> bytes:
+    """Key of a signal. Without a name, it is the prefix of all."""
+    return extras_prefix(number) + b"s" + name.encode()
+
+
+def id_of_job(queue: str, message_id: int) -> str:
+    """Return the id of the workflow as which a message continues, if that is not a step. No chosen id has a dot."""
+    return f"{queue}.{message_id}"
 
 
 def digests_prefix(number: int) -> bytes:

@@ -10,7 +10,7 @@ from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.records.workflows import STEP_KEY_PREFIX, Ending, Node, NodeState, Workflow
 from trimaran.storage.work import history
 from trimaran.storage.work.interfaces import ChunkHandle, Work
-from trimaran.storage.work.workflows import OpenWorkflow, find_record, find_workflow, read_node
+from trimaran.storage.work.workflows import OpenWorkflow, find_node, find_record, find_workflow
 
 _STEP_KEY = re.compile(STEP_KEY_PREFIX + r"([^/]+)/([0-9]{1,9})")
 _PURGED = "purged"
@@ -25,10 +25,10 @@ REMOVALS: dict[str, tuple[Ending, str]] = {
 def find_step(state: State, queue_number: int, chunk_id: int, chunk: Chunk) -> tuple[Workflow, Node] | None:
     """Return the step whose message is in this chunk, or None. A message that merely has a step's key is no step."""
     parts = None if chunk.extras is None else _STEP_KEY.fullmatch(chunk.extras.key)
-    if parts is None or (workflow := find_workflow(state, parts[1])) is None or int(parts[2]) >= workflow.uploaded:
+    if parts is None or (workflow := find_workflow(state, parts[1])) is None:
         return None
-    step = read_node(state, workflow, int(parts[2]))
-    return (workflow, step) if (step.queue_number, step.message_id) == (queue_number, chunk_id) else None
+    step = find_node(state, workflow, int(parts[2]))
+    return (workflow, step) if step and (step.queue_number, step.message_id) == (queue_number, chunk_id) else None
 
 
 def is_cancelled(state: State, chunk: Chunk) -> bool:

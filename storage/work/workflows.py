@@ -11,7 +11,18 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.keys import PRESENT, u32
 from trimaran.storage.placement import Ownership
 from trimaran.storage.records import workflows as stored
-from trimaran.storage.records.workflows import NO_NODE, Catalog, Ending, Node, NodeState, Phase, Workflow
+from trimaran.storage.records.workflows import (
+    NO_DETAILS,
+    NO_NODE,
+    Catalog,
+    Ending,
+    Node,
+    NodeState,
+    Phase,
+    Signal,
+    StepDetails,
+    Workflow,
+)
 from trimaran.storage.work import usage
 from trimaran.storage.work.interfaces import Work
 
@@ -61,11 +72,41 @@ def find_content(state: State, workflow: Workflow, step: Node) -> records.Chunk 
     return None if found is None else records.decode_chunk(found)
 
 
+def find_node(state: State, workflow: Workflow, number: int) -> Node | None:
+    """Return a node, or None if it has not been uploaded or was abandoned."""
+    found = state.get(stored.node_key(workflow.number, number))
+    return None if found is None else stored.decode_node(found)
+
+
 def read_node(state: State, workflow: Workflow, number: int) -> Node:
     """Return a node that has been uploaded."""
     found = state.get(stored.node_key(workflow.number, number))
     assert found is not None, f"node {number} of workflow {workflow.number} is missing"
     return stored.decode_node(found)
+
+
+def last_node(state: State, workflow: Workflow, root: Node) -> Node:
+    """Return the last stored node of a continuation that has not started."""
+    found = state.floor(stored.nodes_prefix(workflow.number), u32(root.end - 1))
+    assert found is not None, "the root itself is stored"
+    return stored.decode_node(found[1])
+
+
+def read_details(state: State, workflow: Workflow, number: int) -> StepDetails:
+    """Return the details of a step."""
+    found = state.get(stored.details_prefix(workflow.number) + u32(number))
+    return NO_DETAILS if found is None else stored.decode_details(found)
+
+
+def read_signal(state: State, workflow: Workflow, name: str) -> Signal:
+    """Return a signal. One that is not stored is empty."""
+    found = state.get(stored.signal_key(workflow.number, name))
+    return Signal() if found is None else stored.decode_signal(found)
+
+
+def read_sender(state: State, workflow: Workflow) -> str:
+    """Return the id of the access key that enqueued a workflow, or "" if it is not recorded."""
+    return (state.get(stored.sender_key(workflow.number)) or b"").decode()
 
 
 class OpenWorkflow:
@@ -108,13 +149,39 @@ class OpenWorkflow:
         """Write a node, optionally with a new state."""
         if state is not None and node.kind == "step":
             self.unindex(node)
-            self.record.steps[node.state] -= 1
-            self.record.steps[state] += 1
+            self._count(node.name, {node.state: -1, state: 1} if state is not node.state else {})
             if (key := self._index_key(node, state)) is not None:
                 self.work.state.put(key, PRESENT)
         if state is not None:
             node.state = state
         self.work.state.put(stored.node_key(self.record.number, node.number), records.encode(node))
+
+    def add_steps(self, name: str, count: int) -> None:
+        """Count new steps, which are waiting."""
+        state = self.work.state
+        key = stored.counts_key(self.record.number, name)
+        if state.get(key) is None and state.get(stored.sender_key(self.record.number)) is not None:
+            state.put(key, records.encode([0] * len(NodeState)))
+        self._count(name, {NodeState.WAITING: count})
+
+    def forget_step(self, step: Node) -> None:
+        """Remove a step from the counts and the indexes, with its details. The caller deletes or replaces its node."""
+        self.unindex(step)
+        self._count(step.name, {step.state: -1})
+        self.record.bytes -= read_details(self.work.state, self.record, step.number).size
+        self.work.state.delete(stored.details_prefix(self.record.number) + u32(step.number))
+
+    def _count(self, name: str, changes: dict[NodeState, int]) -> None:
+        key = stored.counts_key(self.record.number, name)
+        found = self.work.state.get(key)
+        counts = [0] * len(NodeState) if found is None else stored.decode_counts(found)
+        for state, change in changes.items():
+            self.record.steps[state] += change
+            counts[state] += change
+        if found is not None and any(counts):
+            self.work.state.put(key, records.encode(counts))
+        elif found is not None:
+            self.work.state.delete(key)
 
     def unindex(self, node: Node) -> None:
         """Remove a step from the index that its state has, if any."""
@@ -134,8 +201,15 @@ class OpenWorkflow:
 
     def end_node(self, node: Node) -> None:
         """End a node, which has failed if it has a `cause`."""
+        self.abandon_continuation(node)
         self.put(node, NodeState.SUCCEEDED if node.cause == NO_NODE else NodeState.FAILED)
         self.schedule(node)
+
+    def abandon_continuation(self, node: Node) -> None:
+        """Schedule the deletion of what a step has uploaded of a continuation, if anything. Call `put` afterwards."""
+        if node.kind == "step" and node.last_member != NO_NODE:
+            self.schedule(self.node(node.last_member))
+            node.last_member = NO_NODE
 
     def fail_step(self, step: Node, ending: Ending, reason: str) -> None:
         """End a step without a result. Unless a group tolerates that, the workflow gets the status `ending`."""

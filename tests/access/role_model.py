@@ -24,7 +24,8 @@ ON_ONE_RESOURCE = {
     ("send", "queue"): "Send UploadWorkflow",
     ("receive", "queue"): "Receive Ack Nack Extend CompleteStep",
     ("manage", "queue"): "PutQueue DeleteQueue PurgeQueue ChangeMessage CancelMessage PutPushTarget DeletePushTarget "
-    "ResumePushTarget StartRedrive CancelRedrive RetryDeadLetter RetryNow FindRetries CancelWorkflow ChangeInBulk",
+    "ResumePushTarget StartRedrive CancelRedrive RetryDeadLetter RetryNow FindRetries CancelWorkflow ChangeInBulk "
+    "CancelJob SendSignal",
     ("see", "topic"): "GetTopic ListSubscriptions ListHttpSubscriptions PreviewPublish GetRoutes",
     ("send", "topic"): "Publish",
     ("subscribe", "topic"): "DeleteSubscription",
@@ -35,7 +36,7 @@ ON_ONE_RESOURCE = {
     ("manage", "registration"): "PutRegistration DeleteRegistration",
 }
 ON_THE_CLUSTER = [
-    (EVERYONE, "GetBackupStatus ListQueues ListTopics ListPushTargets ListRegistrations ListOwners"),
+    (EVERYONE, "GetBackupStatus ListQueues ListTopics ListPushTargets ListRegistrations ListOwners FindWorkflow"),
     ({"viewer", *MANAGERS}, "ListSchedules"),
     ({"viewer", "consumer", *MANAGERS}, "SearchMessages"),
     (

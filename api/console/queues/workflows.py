@@ -12,7 +12,8 @@ from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.native.messages.tasks import read_summaries
 from trimaran.api.native.queues import get_queue
 from trimaran.api.native.redrive import retry_dead_letter
-from trimaran.api.native.workflows.state import cancel_workflow, get_workflow, list_steps, list_workflows
+from trimaran.api.native.workflows.control import cancel_workflow
+from trimaran.api.native.workflows.state import get_workflow, list_steps, list_workflows
 from trimaran.api.responses import (
     ListedOut,
     QueueOut,

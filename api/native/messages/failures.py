@@ -12,11 +12,12 @@ from trimaran.storage.rights import Right
 from trimaran.storage.rules.dead_copies import REASONS
 from trimaran.storage.rules.dead_letters import EXPIRED, LEASE_ENDED
 from trimaran.storage.rules.settle import NACKED
+from trimaran.storage.rules.workflows.progress import SIGNAL_REUSED
 from trimaran.storage.work.workflow_steps import REMOVALS
 
 HIDDEN = "(hidden from this access key)"
 _OWN_REASONS = frozenset(
-    {"", EXPIRED, LEASE_ENDED, NACKED, *REASONS.values(), *(reason for _, reason in REMOVALS.values())}
+    {"", EXPIRED, LEASE_ENDED, NACKED, SIGNAL_REUSED, *REASONS.values(), *(reason for _, reason in REMOVALS.values())}
 )
 """The reasons that the cluster gives itself."""
 _PUSH_STATUS = re.compile(r"HTTP [1-5]\d\d\b", re.ASCII)

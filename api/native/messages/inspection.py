@@ -7,6 +7,7 @@ from typing import Annotated, TypedDict, cast
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.access.authentication import forbidden
 from trimaran.api.access.rights import Grant
 from trimaran.api.gateway.message_format import (
     ChangeIn,
@@ -44,6 +45,7 @@ from trimaran.api.push import failed_responses
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.common.task_marks import split_mark
 from trimaran.storage.block import messages_in
+from trimaran.storage.levels import PIPELINES_LEVEL
 from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.messages import (
     AwaitCompletion,
@@ -58,10 +60,11 @@ from trimaran.storage.operations.messages import (
     MessageWithTraceback,
 )
 from trimaran.storage.operations.push.queries import GetPushTarget
-from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.refusals import RESULT_FORBIDDEN, Refused
+from trimaran.storage.operations.workflows.commands import CancelJob
 from trimaran.storage.properties import decode_properties
 from trimaran.storage.records import Event
-from trimaran.storage.rights import Right
+from trimaran.storage.rights import Need, Right
 from trimaran.storage.work.history import ARRIVED, EVENTS, QUEUE_EVENTS
 
 
@@ -108,6 +111,7 @@ class CompletionOut(msgspec.Struct):
     ) = UNSET
     task_checksum: Annotated[int, describe("For a job's result: the CRC-32 of its task's name.")] | UnsetType = UNSET
     fate: FinalStateOut | UnsetType = UNSET
+    workflow: Annotated[str, describe("The workflow of this queue as which it has continued.")] | UnsetType = UNSET
 
 
 class ReasonOut(msgspec.Struct):
@@ -209,11 +213,21 @@ async def _new_properties(call: Call, queue: str, message_id: int, params: Chang
     return encode_attributes(decode_properties(stored.properties), params, "$")
 
 
-@action("DELETE /v1/queues/{queue}/messages/{message_id}", Right.MANAGE)
+@action("DELETE /v1/queues/{queue}/messages/{message_id}", Right.MANAGE, for_sender=True)
 async def cancel_message(call: Call, queue: str, message_id: int) -> Plan[None]:
-    """Delete a message in any state."""
-    effect = Effect("messages-deleted", f"queue:{queue}", f"deletes message {message_id}", 1)
-    return Plan(CancelMessage(queue, message_id), effects=[effect], subject=ExplainMessage(queue, message_id))
+    """Delete a message in any state, or cancel the workflow as which it has continued. Its producer may do so too."""
+    effects = [Effect("messages-deleted", f"queue:{queue}", f"deletes message {message_id}", 1)]
+    need = Need(Right.MANAGE, queue)
+    if call.router.level_for(queue) < PIPELINES_LEVEL:
+        return Plan(CancelMessage(queue, message_id), effects=effects, subject=ExplainMessage(queue, message_id))
+
+    def as_problem(refusal: Refused) -> Problem:
+        return forbidden(call.grant, need) if refusal.code == RESULT_FORBIDDEN else refused(refusal)
+
+    has_continued = call.is_dry_run and (await call.run(AwaitCompletion(queue, message_id))).workflow
+    subject = None if has_continued else ExplainMessage(queue, message_id)
+    operation = CancelJob(queue, message_id, "" if call.grant.allows(need) else call.grant.owner)
+    return Plan(operation, effects=effects, as_problem=as_problem, subject=subject)
 
 
 @action("GET /v1/queues/{queue}/messages/{message_id}/history", Right.LOOK, local=True)
@@ -254,7 +268,7 @@ async def await_message(
     has_failed = bool(found.reason or (found.final_state and found.final_state.why))
     with_text = await _reads_failure(call, queue, found.message_id, has_failed)
     reason = found.reason if with_text else failure_type(found.reason)
-    out = CompletionOut(found.message_id, found.state or "gone", reason or UNSET)
+    out = CompletionOut(found.message_id, found.state or "gone", reason or UNSET, workflow=found.workflow or UNSET)
     # A note may hold the message's result, so it is for its sender and for keys that can read the message.
     may_read = any(call.grant.may(right, queue) for right in (Right.SEND, Right.READ))
     if may_read and found.note is not None and not found.note.startswith(failed_responses.PREFIX):

@@ -22,13 +22,12 @@ from trimaran.api.http.request import (
 )
 from trimaran.api.management.actions import action
 from trimaran.api.management.calls import Call
+from trimaran.api.native.workflows import access
 from trimaran.api.native.workflows.state import (
     FailedStepOut,
     Next,
     Start,
     failed_step,
-    find_authorized,
-    reads_failed_steps,
 )
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import KEY, Route, Section
@@ -62,11 +61,12 @@ class StepInputIn(RequestBody):
 
 
 class ResultItemOut(msgspec.Struct):
-    """A part of a result, with at most one field. Without any, it stands for a step whose result is not stored."""
+    """A part of a result: a value, a group or a failure. It has no field if the step has no stored result."""
 
     result: Annotated[str, describe("The result of a step.")] | UnsetType = UNSET
     members: Annotated[int, describe("A group. The results of this many members follow.")] | UnsetType = UNSET
     failure: FailedStepOut | UnsetType = UNSET
+    signal: Annotated[str, describe("The signal whose value, as JSON text, is `result`.")] | UnsetType = UNSET
 
 
 class ResultPageOut(msgspec.Struct):
@@ -83,12 +83,18 @@ async def complete_step(request: web.Request) -> web.Response:
     return web.Response(status=204, headers={"Server": SERVER})
 
 
+def checked_receipt(text: str, note: str) -> tuple[int, int]:
+    """Return the message id and the token in a request's receipt. Raises `Problem` if that or the note is invalid."""
+    if (receipt := read_receipt(text)) is None:
+        raise invalid("$.receipt", "not a valid receipt", "Send the receipt exactly as it was received.")
+    check_text(note, NOTE_BYTES_MAX, "$.note", empty=True)
+    return receipt
+
+
 async def complete(submit_operation: Submit, queue: str, params: CompleteStepIn) -> None:
     """Complete the step of a request."""
     block = b""
-    if (receipt := read_receipt(params.receipt)) is None:
-        raise invalid("$.receipt", "not a valid receipt", "Send the receipt exactly as it was received.")
-    check_text(params.note or "", NOTE_BYTES_MAX, "$.note", empty=True)
+    receipt = checked_receipt(params.receipt, params.note or "")
     if params.result is not UNSET:
         check_text(params.result, WORKFLOW_RESULT_BYTES_MAX, "$.result", empty=True)
         block = encode_block([(params.result.encode(), b"")])
@@ -111,10 +117,10 @@ async def get_step_input(
 async def read_small_input(submit_operation: Submit, queue: str, params: StepInputIn, grant: Grant) -> ResultPageOut:
     """Return the first page of a step's input for a stream, or else an empty page that leads to it.
 
-    A large page would delay the stream's other frames. So might the reasons of many failures.
+    A large page would delay the stream's other frames. So might many failures or signals.
     """
     reply = await submit_operation(ReadStepInput(queue, params.message_id, 0, params.check_only))
-    if len(reply.block) > UNCOUNTED_BYTES or any(item.failure for item in reply.outcome.items):
+    if len(reply.block) > UNCOUNTED_BYTES or any(item.failure or item.signal for item in reply.outcome.items):
         return ResultPageOut([], 0)
     return _page(reply, grant)
 
@@ -122,13 +128,14 @@ async def read_small_input(submit_operation: Submit, queue: str, params: StepInp
 @action("GET /v1/queues/{queue}/workflows/{workflow}/result", Right.LOOK)
 async def get_workflow_result(call: Call, queue: str, workflow: str, start: Start = 0) -> ResultPageOut:
     """Return the result of a workflow that has succeeded. It is for its sender, and for readers of its queues."""
-    found = (await find_authorized(call, Right.LOOK, GetWorkflow(queue, workflow))).workflow
-    for name in found.queues:
+    found = await access.find_authorized(call, Right.LOOK, GetWorkflow(queue, workflow))
+    queues = [] if access.is_own(call.grant, found.workflow, found.submission) else found.workflow.queues
+    for name in queues:
         if not call.grant.may(Right.SEND, name):
             submitter_of(call.request).require(Need(Right.READ, name))
-    reply = await call.submit(ReadWorkflowResult(queue, workflow, start, call.grant.only_sender(*found.queues)))
+    reply = await call.submit(ReadWorkflowResult(queue, workflow, start, call.grant.only_sender(*queues)))
     failures = [item.failure for item in reply.outcome.items if item.failure is not None]
-    return _page(reply, call.grant, with_text=await reads_failed_steps(call, found, failures))
+    return _page(reply, call.grant, with_text=await access.reads_failed_steps(call, found, failures))
 
 
 def _page(reply: Reply[ResultPage], grant: Grant, *, with_text: bool = True) -> ResultPageOut:
@@ -136,9 +143,10 @@ def _page(reply: Reply[ResultPage], grant: Grant, *, with_text: bool = True) -> 
     values = messages_in(reply.block, sum(item.has_value for item in page.items))
     items = [
         ResultItemOut(
-            str(next(values).body, "utf-8") if item.has_value else UNSET,
+            str(next(values).body, "utf-8") if item.has_value else item.signal[1] if item.signal else UNSET,
             UNSET if item.members is None else item.members,
             UNSET if item.failure is None else failed_step(item.failure, grant, with_text=with_text),
+            item.signal[0] if item.signal else UNSET,
         )
         for item in page.items
     ]

@@ -1,35 +1,41 @@
-"""Listing workflows, reading the state of one, and cancelling it."""
+"""Listing workflows, and reading the state of one and of its steps."""
 
-from functools import partial
+from itertools import repeat
 from typing import Annotated, Literal
 
 import msgspec
-from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Grant
-from trimaran.api.gateway.submit import submitter_of
-from trimaran.api.http.drain import DRAIN
+from trimaran.api.gateway.message_options import check_text
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.times import timestamp
 from trimaran.api.management.actions import action
 from trimaran.api.management.calls import Call
-from trimaran.api.management.effects import Effect
 from trimaran.api.management.parameters import WaitMs, between
-from trimaran.api.management.plans import Plan
-from trimaran.api.native.messages.failures import failure_type, reads_failures
+from trimaran.api.native.messages.failures import failure_type
+from trimaran.api.native.workflows import access
 from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import Section
-from trimaran.storage.base.wording import counted
-from trimaran.storage.operations.workflows.commands import CancelWorkflow
-from trimaran.storage.operations.workflows.queries import GetWorkflow, ListSteps, ListWorkflows, WorkflowInfo
-from trimaran.storage.queries.workflows import FAILURES_MAX, LIST_MAX
-from trimaran.storage.records.workflows import Node, Status, Workflow
-from trimaran.storage.rights import Need, Right
+from trimaran.storage.limits import WORKFLOW_NAME_BYTES_MAX
+from trimaran.storage.operations.workflows.queries import (
+    FindWorkflow,
+    GetWorkflow,
+    ListSteps,
+    ListWorkflows,
+    SignalState,
+    StepPage,
+    Submission,
+    WorkflowList,
+)
+from trimaran.storage.queries.workflows import FAILURES_MAX, LIST_MAX, NAMES_MAX
+from trimaran.storage.records.workflows import NO_DETAILS, Node, NodeState, Status, Workflow
+from trimaran.storage.rights import Right
 
 START_MAX = 2**32 - 1
 Start = Annotated[int, between(0, START_MAX, "The previous page's `next`.")]
 Next = Annotated[int, describe("Present if there is another page: pass it as `start`.")]
+_Arguments = Annotated[str, describe("The start of a task's arguments, as one line of text.")]
 
 
 class StepCountsOut(msgspec.Struct):
@@ -50,13 +56,21 @@ _STATES = StepCountsOut.__struct_fields__[1:]
 
 
 class WorkflowStepOut(msgspec.Struct):
-    """A step of a workflow. `queue` and `message_id` are omitted if the access key may not see the step's queue."""
+    """A step of a workflow. Its arguments, progress and error text are for its sender, and for readers of its queue."""
 
     node: Count
     name: str
     state: Annotated[str, describe(enum=list(_STATES))]
-    queue: str | UnsetType = UNSET
+    queue: Annotated[str, describe("Omitted, like `message_id`, if the access key may not see it.")] | UnsetType = UNSET
     message_id: Id | UnsetType = UNSET
+    arguments: _Arguments | UnsetType = UNSET
+    signal: Annotated[str, describe("The signal for which it waits.")] | UnsetType = UNSET
+    message_state: Annotated[str, describe(enum=["ready", "leased", "delayed", "dead"])] | UnsetType = UNSET
+    attempts: Count | UnsetType = UNSET
+    due: Annotated[Time, describe("The end of its delay, or of its wait for the signal.")] | UnsetType = UNSET
+    progress: Annotated[str, describe("Its consumer's latest note.")] | UnsetType = UNSET
+    error: Annotated[str, describe("Why its last attempt, or the step itself, has failed.")] | UnsetType = UNSET
+    continued_at: Annotated[Count, describe("The first node of its continuation.")] | UnsetType = UNSET
 
 
 class WorkflowContainerOut(msgspec.Struct):
@@ -91,8 +105,8 @@ class FailedStepOut(msgspec.Struct):
     message_id: Id | UnsetType = UNSET
 
 
-class WorkflowSummaryOut(msgspec.Struct):
-    """A workflow and its progress."""
+class WorkflowSummaryOut(msgspec.Struct, kw_only=True):
+    """A workflow and its progress. `arguments` are those of its first step, for its sender and for readers."""
 
     workflow: str
     name: str
@@ -101,13 +115,23 @@ class WorkflowSummaryOut(msgspec.Struct):
     steps: StepCountsOut
     created: Time
     ended: Annotated[Time | None, describe("When the status became final. Until then, `failed` can be resumed.")]
+    arguments: _Arguments | UnsetType = UNSET
 
 
-class WorkflowOut(WorkflowSummaryOut):
+class SignalOut(msgspec.Struct):
+    """A signal that has been sent, or for which a step has begun to wait."""
+
+    name: str
+    state: SignalState
+
+
+class WorkflowOut(WorkflowSummaryOut, kw_only=True):
     """A workflow, with the causes of a failure or a delay."""
 
     failures: Annotated[list[FailedStepOut], describe(f"At most {FAILURES_MAX}. The cause of the status is first.")]
     blocked_by: Annotated[list[str], describe("The queues of the blocked steps.")]
+    steps_by_name: Annotated[dict[str, StepCountsOut], describe(f"The counts for at most {NAMES_MAX} names of steps.")]
+    signals: Annotated[list[SignalOut], describe(f"At most {NAMES_MAX}, by name.")]
 
 
 class WorkflowsOut(msgspec.Struct):
@@ -129,70 +153,80 @@ async def list_workflows(
     """List the workflows that belong to a queue. Those with a queue that the access key does not cover are omitted."""
     wanted = None if status == "any" else status
     page = await call.run(ListWorkflows(queue, limit, wanted, START_MAX if start is None else start))
-    sees = partial(call.grant.may, Right.LOOK)
-    visible = [_summary(each) for each in page.workflows if all(map(sees, each.queues))]
+    return _visible(call.grant, page)
+
+
+@action("GET /v1/workflows/{workflow}", Right.LOOK)
+async def find_workflow(call: Call, workflow: str) -> WorkflowsOut:
+    """Find a workflow by its id alone. The list has several only if queues in different shards use that id."""
+    return _visible(call.grant, await call.run(FindWorkflow(workflow)))
+
+
+def _visible(grant: Grant, page: WorkflowList) -> WorkflowsOut:
+    pairs = zip(page.workflows, page.submissions or repeat(Submission()), strict=False)
+    visible = [_summary(grant, *each) for each in pairs if access.may(grant, Right.LOOK, *each)]
     omitted = len(page.workflows) - len(visible)
     return WorkflowsOut(visible, UNSET if page.resume is None else page.resume, omitted or UNSET)
 
 
 @action("GET /v1/queues/{queue}/workflows/{workflow}", Right.LOOK)
-async def get_workflow(call: Call, queue: str, workflow: str, wait_ms: WaitMs = 0) -> WorkflowOut:
+async def get_workflow(
+    call: Call,
+    queue: str,
+    workflow: str,
+    wait_ms: WaitMs = 0,
+    name: Annotated[str, describe("Limit `steps_by_name` to this name.")] = "",
+) -> WorkflowOut:
     """Return the state of a workflow, optionally after waiting until it has ended or failed."""
-    found = await find_authorized(call, Right.LOOK, GetWorkflow(queue, workflow, wait_ms))
-    with_text = await reads_failed_steps(call, found.workflow, found.failures)
-    failures = [failed_step(each, call.grant, with_text=with_text) for each in found.failures]
-    summary = msgspec.structs.asdict(_summary(found.workflow))
-    return WorkflowOut(**summary, failures=failures, blocked_by=found.blocking)
+    check_text(name, WORKFLOW_NAME_BYTES_MAX, "name", empty=True)
+    found = await access.find_authorized(call, Right.LOOK, GetWorkflow(queue, workflow, wait_ms, name))
+    with_text = await access.reads_failed_steps(call, found, found.failures)
+    return WorkflowOut(
+        **msgspec.structs.asdict(_summary(call.grant, found.workflow, found.submission)),
+        failures=[failed_step(each, call.grant, with_text=with_text) for each in found.failures],
+        blocked_by=found.blocking,
+        steps_by_name={name: StepCountsOut(sum(counts), *counts) for name, counts in found.counts.items()},
+        signals=[SignalOut(*each) for each in found.signals.items()],
+    )
 
 
 @action("GET /v1/queues/{queue}/workflows/{workflow}/steps", Right.LOOK)
 async def list_steps(call: Call, queue: str, workflow: str, start: Start = 0) -> WorkflowStepsOut:
     """List the steps of a workflow, with their states and their messages, and the chains and groups around them."""
     page = await call.run(ListSteps(queue, workflow, start, True))
-    require_on_queues(call.request, Right.LOOK, page.workflow)
+    access.require(call.request, Right.LOOK, page.workflow, page.submission)
     steps = []
     containers = []
     for node in page.steps:
-        if node.kind == "step":
-            steps.append(
-                WorkflowStepOut(node.number, node.name, _STATES[node.state], *_queue_and_message_id(node, call.grant))
-            )
-        else:
+        if node.kind in ("chain", "group"):
             last_node = node.end - 1
             containers.append(
                 WorkflowContainerOut(node.number, node.kind, last_node, node.members, node.allows_failures)
             )
+        else:
+            steps.append(_step(call.grant, page, node))
     return WorkflowStepsOut(steps, containers, page.resume or UNSET)
 
 
-@action("POST /v1/queues/{queue}/workflows/{workflow}/cancel", Right.MANAGE, stores_response=True)
-async def cancel_workflow(call: Call, queue: str, workflow: str) -> Plan[None]:
-    """Cancel a workflow, and remove its steps from all queues. This does nothing if it has finished."""
-    found = (await find_authorized(call, Right.MANAGE, GetWorkflow(queue, workflow))).workflow
-    counts = StepCountsOut(0, *found.steps)
-    steps = counts.waiting + counts.blocked + counts.enqueued + counts.dead
-    effect = Effect("workflow-cancelled", f"workflow:{queue}:{workflow}", f"cancels {counted(steps, 'step')}", steps)
-    return Plan(CancelWorkflow(queue, workflow), effects=[effect] if steps else [])
-
-
-async def find_authorized(call: Call, right: Right, query: GetWorkflow) -> WorkflowInfo:
-    """Return a workflow. Raises `Problem` unless the client has `right` on all its queues."""
-    found: WorkflowInfo = (await call.app[DRAIN].poll(query, call.submit)).outcome
-    require_on_queues(call.request, right, found.workflow)
-    return found
-
-
-def require_on_queues(request: web.Request, right: Right, workflow: Workflow) -> None:
-    """Raise `Problem` unless the client has `right` on all queues of a workflow."""
-    submitter = submitter_of(request)
-    for name in workflow.queues:
-        submitter.require(Need(right, name))
-
-
-async def reads_failed_steps(call: Call, workflow: Workflow, steps: list[Node]) -> bool:
-    """Whether the client may read the reasons of a workflow's failed `steps`. Raises `ClusterError`."""
-    messages = [(step.queue, step.message_id) for step in steps[:FAILURES_MAX]]
-    return await reads_failures(call, workflow.queues, messages)
+def _step(grant: Grant, page: StepPage, node: Node) -> WorkflowStepOut:
+    state = NodeState.SUCCEEDED if node.kind == "continued" else node.state
+    out = WorkflowStepOut(node.number, node.name, _STATES[state], *_queue_and_message_id(node, grant))
+    details = page.details.get(node.number, NO_DETAILS)
+    message = page.messages.get(node.number)
+    error = node.reason or (message.error if message else "")
+    out.signal = details.signal or UNSET
+    out.continued_at = node.last_member if node.kind == "continued" else UNSET
+    if message is not None:
+        out.message_state = message.state
+        out.attempts = message.attempts
+        out.due = timestamp(message.due_ms) if message.state == "delayed" else UNSET
+    if grant.may(Right.READ, node.queue) or access.is_own(grant, page.workflow, page.submission):
+        out.arguments = details.arguments or UNSET
+        out.progress = (message and message.note) or UNSET
+        out.error = error or UNSET
+    else:
+        out.error = failure_type(error) or UNSET
+    return out
 
 
 def failed_step(step: Node, grant: Grant, *, with_text: bool) -> FailedStepOut:
@@ -208,11 +242,17 @@ def _queue_and_message_id(step: Node, grant: Grant) -> tuple[str | UnsetType, in
     return (step.queue, step.message_id or UNSET) if grant.may(Right.LOOK, step.queue) else (UNSET, UNSET)
 
 
-def _summary(workflow: Workflow) -> WorkflowSummaryOut:
-    steps = StepCountsOut(sum(workflow.steps), *workflow.steps)
-    created = timestamp(workflow.created_ms)
-    ended = timestamp(workflow.ended_ms) if workflow.ending else None
-    return WorkflowSummaryOut(workflow.id, workflow.name, workflow.queues, workflow.status, steps, created, ended)
+def _summary(grant: Grant, workflow: Workflow, submission: Submission) -> WorkflowSummaryOut:
+    return WorkflowSummaryOut(
+        workflow=workflow.id,
+        name=workflow.name,
+        queues=workflow.queues,
+        status=workflow.status,
+        steps=StepCountsOut(sum(workflow.steps), *workflow.steps),
+        created=timestamp(workflow.created_ms),
+        ended=timestamp(workflow.ended_ms) if workflow.ending else None,
+        arguments=(access.may(grant, Right.READ, workflow, submission) and submission.arguments) or UNSET,
+    )
 
 
 ROUTES = Section.WORKFLOWS.routes(
@@ -222,6 +262,6 @@ ROUTES = Section.WORKFLOWS.routes(
     Example("/v1/queues/images/workflows/w7?wait_ms=1000"),
     list_steps.route,
     Example("/v1/queues/images/workflows/w7/steps"),
-    cancel_workflow.route,
-    Example("/v1/queues/images/workflows/w8/cancel", status=204),
+    find_workflow.route,
+    Example("/v1/workflows/w7"),
 )

@@ -30,6 +30,7 @@ from trimaran.storage.operations.stuck import (
     StuckQueue,
 )
 from trimaran.storage.operations.topics import ListTopics, TopicList
+from trimaran.storage.operations.workflows.queries import FindWorkflow, WorkflowList
 from trimaran.storage.placement import Routes
 from trimaran.storage.records import Usage
 
@@ -97,6 +98,8 @@ class Gathering(NamedTuple):
                 return await self._search(query)
             case FindFailingSchedules():
                 return await self._failing_schedules(query)
+            case FindWorkflow():
+                return await self._workflows(query)
             case FindStuckMessages():
                 return await self._stuck_messages(query)
             case GetRegistration() | ListRegistrations():
@@ -173,6 +176,11 @@ class Gathering(NamedTuple):
         end = min((page.after for page in pages if page.after is not None), default=None)
         by_name = {each.schedule: each for page in pages for each in page.schedules}
         return FailingSchedules([by_name[name] for name in sorted(by_name) if end is None or name <= end], end)
+
+    async def _workflows(self, query: FindWorkflow) -> Outcome:
+        found = await all_of(self._part(shard, query) for shard in self.shards)
+        pages = [page for page in found if isinstance(page, WorkflowList)]
+        return WorkflowList([*page.workflows for page in pages], None, [*page.submissions for page in pages])
 
     async def _stuck_messages(self, query: FindStuckMessages) -> Outcome:
         """Like a single shard, return the results for the first few queues, in the order of the query."""

@@ -17,6 +17,7 @@ from trimaran.storage.operations.search import SearchMessages
 from trimaran.storage.operations.stuck import FindFailingSchedules
 from trimaran.storage.operations.topics import ListTopics
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
+from trimaran.storage.operations.workflows.queries import FindWorkflow
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.records.shards import Placement, ShardMap, Step
 from trimaran.storage.rights import Right
@@ -125,7 +126,16 @@ class ListNames(Returns["NamePage"], frozen=True, tag=148):
     """`NamePage.after` of the previous page."""
 
 
-Listing = ListQueues | ListTopics | ListSchedules | SearchMessages | FindFailingSchedules | ListPushTargets | ListOwners
+Listing = (
+    ListQueues
+    | ListTopics
+    | ListSchedules
+    | SearchMessages
+    | FindFailingSchedules
+    | ListPushTargets
+    | ListOwners
+    | FindWorkflow
+)
 """The queries whose results come from all shards."""
 
 

@@ -1,11 +1,17 @@
 """Reading the state and the results of workflows."""
 
+from typing import Literal
+
 import msgspec
 
+from trimaran.storage.instants import Instant
+from trimaran.storage.levels import LEVEL_MIN, PIPELINES_LEVEL
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.traits import Scope, Traits
-from trimaran.storage.records.workflows import Node, Status, Workflow
+from trimaran.storage.records.workflows import Node, Status, StepDetails, Workflow
 from trimaran.storage.rights import Right
+
+SignalState = Literal["waiting", "kept", "delivered", "timed_out"]
 
 
 class GetWorkflow(Returns["WorkflowInfo"], frozen=True, tag=163):
@@ -16,6 +22,12 @@ class GetWorkflow(Returns["WorkflowInfo"], frozen=True, tag=163):
     queue: str
     workflow: str
     wait_ms: int = 0
+    name: str = ""
+    """If set, only the steps of this name are counted by name."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return PIPELINES_LEVEL if self.name else LEVEL_MIN
 
     def awaited_id(self, outcome: WorkflowInfo) -> int | None:
         return outcome.workflow.waiter_id if outcome.is_pending else None
@@ -30,6 +42,15 @@ class ListWorkflows(Returns["WorkflowList"], frozen=True, tag=164):
     limit: int
     status: Status | None = None
     start: int = 2**32 - 1
+
+
+class FindWorkflow(Returns["WorkflowList"], frozen=True, tag=313):
+    """List the workflows with an id, of which each shard has at most one."""
+
+    traits = Traits(Right.LOOK, Scope.ALL_SHARDS, level=PIPELINES_LEVEL)
+
+    workflow: str
+    patterns: list[str] = []
 
 
 class ReadWorkflowResult(Returns["ResultPage"], frozen=True, tag=165):
@@ -71,12 +92,35 @@ class ListSteps(Returns["StepPage"], frozen=True, tag=167):
     """
 
 
+class Submission(msgspec.Struct, array_like=True, frozen=True):
+    """Who has enqueued a workflow, and with which arguments. It is empty for a workflow from before level 14."""
+
+    senders: list[str] = []
+    """The access key, and its successors."""
+    arguments: str = ""
+    """Those of the first step that has any."""
+
+
+class StepMessage(msgspec.Struct, array_like=True, frozen=True):
+    """The state of a step's message, as in `MessageInfo`, with its note and the error of its last attempt."""
+
+    state: str
+    attempts: int
+    due_ms: Instant
+    note: str | None
+    error: str
+
+
 class StepPage(msgspec.Struct, array_like=True, frozen=True, tag=167):
     """A page of steps. `resume` is the `start` of the next page, if there is one."""
 
     workflow: Workflow
     steps: list[Node]
     resume: int | None
+    submission: Submission = Submission()
+    details: dict[int, StepDetails] = {}
+    messages: dict[int, StepMessage] = {}
+    """Like `details`, by node."""
 
 
 class WorkflowInfo(msgspec.Struct, array_like=True, frozen=True, tag=163):
@@ -85,6 +129,11 @@ class WorkflowInfo(msgspec.Struct, array_like=True, frozen=True, tag=163):
     workflow: Workflow
     failures: list[Node]
     blocking: list[str]
+    submission: Submission = Submission()
+    counts: dict[str, list[int]] = {}
+    """For the first few names, the number of their steps in each `NodeState`."""
+    signals: dict[str, SignalState] = {}
+    """The first few signals, by name."""
 
     @property
     def is_pending(self) -> bool:
@@ -97,6 +146,8 @@ class WorkflowList(msgspec.Struct, array_like=True, frozen=True, tag=164):
 
     workflows: list[Workflow]
     resume: int | None = None
+    submissions: list[Submission] = []
+    """One for each workflow, or none from a leader of the last release."""
 
 
 class ResultItem(msgspec.Struct, array_like=True, frozen=True):
@@ -108,6 +159,8 @@ class ResultItem(msgspec.Struct, array_like=True, frozen=True):
     """A member that has failed, because of this step."""
     has_value: bool = False
     """A step, whose result is the next message of the block."""
+    signal: tuple[str, str] | None = None
+    """A step that a signal has completed: the signal's name and value."""
 
 
 class ResultPage(msgspec.Struct, array_like=True, frozen=True, tag=165):
@@ -117,5 +170,5 @@ class ResultPage(msgspec.Struct, array_like=True, frozen=True, tag=165):
     resume: int | None = None
 
 
-WorkflowQuery = GetWorkflow | ListWorkflows | ReadWorkflowResult | ReadStepInput | ListSteps
+WorkflowQuery = GetWorkflow | ListWorkflows | FindWorkflow | ReadWorkflowResult | ReadStepInput | ListSteps
 WorkflowQueryOutcome = WorkflowInfo | WorkflowList | ResultPage | StepPage

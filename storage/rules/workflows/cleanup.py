@@ -1,4 +1,4 @@
-"""The two sweeps over a workflow's nodes: one when it has finished or was cancelled, and one that deletes it."""
+"""The sweeps over a workflow's nodes: when it ends, when it is deleted, and when a continuation is abandoned."""
 
 from trimaran.storage import keys
 from trimaran.storage.limits import HISTORY_MS, WORKFLOW_KEPT_BYTES_MAX, WORKFLOW_KEPT_MS_MIN
@@ -9,6 +9,7 @@ from trimaran.storage.records.workflows import (
     Phase,
     catalog_key,
     digests_prefix,
+    extras_prefix,
     listing_prefix,
     node_key,
 )
@@ -16,7 +17,7 @@ from trimaran.storage.rules.messages import cancel_message
 from trimaran.storage.rules.workflows import contents
 from trimaran.storage.work import usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
-from trimaran.storage.work.workflows import OpenWorkflow, find_catalog, read_workflow
+from trimaran.storage.work.workflows import OpenWorkflow, find_catalog, find_node, last_node, read_workflow
 
 
 def begin_sweep(workflow: OpenWorkflow, phase: Phase) -> None:
@@ -29,8 +30,16 @@ def begin_sweep(workflow: OpenWorkflow, phase: Phase) -> None:
 def close_next(work: UnitOfWork, workflow: OpenWorkflow) -> None:
     """Close the next node. After a failed step all results stay, because its dead letter may still be retried."""
     record = workflow.record
-    node = workflow.node(record.cursor)
+    if (node := find_node(work.state, record, record.cursor)) is not None:
+        _close(work, workflow, node)
     record.cursor += 1
+    if record.cursor == record.uploaded:
+        record.phase = Phase.KEPT
+        record.expires_ms = work.now_ms + _kept_ms(work, record.queues[0], record.kept_bytes)
+
+
+def _close(work: UnitOfWork, workflow: OpenWorkflow, node: Node) -> None:
+    record = workflow.record
     keeps_result = not record.is_cancelled and (node.is_final or record.steps[NodeState.FAILED])
     if not (node.state is NodeState.SUCCEEDED and keeps_result):
         contents.discard(workflow, node)
@@ -39,9 +48,6 @@ def close_next(work: UnitOfWork, workflow: OpenWorkflow) -> None:
     if record.is_cancelled:
         workflow.unschedule(node)
         _remove_message(work, workflow, node)
-    if record.cursor == record.uploaded:
-        record.phase = Phase.KEPT
-        record.expires_ms = work.now_ms + _kept_ms(work, record.queues[0], record.kept_bytes)
 
 
 def _remove_message(work: UnitOfWork, workflow: OpenWorkflow, step: Node) -> None:
@@ -65,14 +71,31 @@ def _kept_ms(work: UnitOfWork, name: str, size: int) -> int:
 
 def delete_next(work: UnitOfWork, workflow: OpenWorkflow) -> None:
     """Delete the next node. Its message stays as an ordinary one, unless the workflow was cancelled."""
-    node = workflow.node(workflow.record.cursor)
-    workflow.record.cursor += 1
+    record = workflow.record
+    if (extra := work.state.first(extras_prefix(record.number))) is not None:
+        work.state.delete(extra[0])
+        if record.cursor == record.uploaded - 1:
+            return  # the last node goes when nothing else is left
+    node = find_node(work.state, record, record.cursor)
+    record.cursor += 1
+    if node is None:
+        return
     contents.discard(workflow, node)
-    if workflow.record.is_cancelled:
+    if record.is_cancelled:
         _remove_message(work, workflow, node)
     workflow.unindex(node)
     workflow.unschedule(node)
-    work.state.delete(digests_prefix(workflow.record.number) + keys.u32(node.number))
+    work.state.delete(digests_prefix(record.number) + keys.u32(node.number))
+    work.state.delete(node_key(record.number, node.number))
+
+
+def abandon_next(work: UnitOfWork, workflow: OpenWorkflow, root: Node) -> None:
+    """Delete the last node of a continuation that was never completed."""
+    node = last_node(work.state, workflow.record, root)
+    if node.kind == "step":
+        contents.discard(workflow, node)
+        workflow.forget_step(node)
+    workflow.unschedule(node)
     work.state.delete(node_key(workflow.record.number, node.number))
 
 

@@ -1,32 +1,35 @@
-"""Applies the operations of workflows."""
+"""Dispatches the operations of workflows, and cancels workflows."""
 
+from trimaran.storage.authorities import lineage
 from trimaran.storage.levels import WORKFLOWS_LEVEL
-from trimaran.storage.limits import WORKFLOW_QUOTA_FACTOR, WORKFLOW_RESULT_BYTES_MAX
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, STALE_RECEIPT, WORKFLOW_NOT_FOUND, Refused
-from trimaran.storage.operations.settle import Settled
+from trimaran.storage.operations.messages import CancelMessage
+from trimaran.storage.operations.refusals import MALFORMED, RESULT_FORBIDDEN, WORKFLOW_NOT_FOUND, Refused
 from trimaran.storage.operations.workflows.commands import (
+    CancelJob,
     CancelWorkflow,
     CompleteStep,
+    ContinueMessage,
+    SendSignal,
     UploadWorkflow,
     WorkflowOperation,
 )
-from trimaran.storage.records import Queue
-from trimaran.storage.records.workflows import Node, Phase, Workflow
-from trimaran.storage.rules.batches import EntryBlock, ParsedBlock, read_block
+from trimaran.storage.records.workflows import Phase, Workflow, id_of_job
+from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.rules.links import link
-from trimaran.storage.rules.settle import settle
-from trimaran.storage.rules.workflows import cleanup, contents, enqueuing, progress
+from trimaran.storage.rules.messages import cancel_message, find_message
+from trimaran.storage.rules.workflows import cleanup, progress
+from trimaran.storage.rules.workflows.completion import complete
+from trimaran.storage.rules.workflows.continuations import continue_message
+from trimaran.storage.rules.workflows.signals import send_signal
 from trimaran.storage.rules.workflows.upload import upload
-from trimaran.storage.work import forwards, usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
-from trimaran.storage.work.workflow_steps import find_step
-from trimaran.storage.work.workflows import OpenWorkflow, catalog_of, find_workflow_through
+from trimaran.storage.work.workflows import OpenWorkflow, find_workflow, find_workflow_through, read_sender
 
 
 def apply(work: UnitOfWork, operation: WorkflowOperation, bodies: EntryBlock) -> Outcome:
-    """Upload or cancel a workflow, or complete a step."""
+    """Apply an operation."""
     if work.level < WORKFLOWS_LEVEL:
         return Refused(MALFORMED)
     match operation:
@@ -37,15 +40,19 @@ def apply(work: UnitOfWork, operation: WorkflowOperation, bodies: EntryBlock) ->
                     link(work, (operation.queue, name))
             return outcome
         case CompleteStep():
-            return _complete(work, operation, bodies)
-        case CancelWorkflow():
-            return _cancel(work, operation)
+            return complete(work, operation, bodies)
+        case ContinueMessage():
+            return continue_message(work, operation, bodies)
+        case CancelJob():
+            return _cancel_job(work, operation)
+        case CancelWorkflow() | SendSignal():
+            record = find_workflow_through(work.state, work.ownership, operation.queue, operation.workflow)
+            if record is None:
+                return Refused(WORKFLOW_NOT_FOUND)
+            return send_signal(work, record, operation) if isinstance(operation, SendSignal) else _cancel(work, record)
 
 
-def _cancel(work: UnitOfWork, operation: CancelWorkflow) -> Done | Refused:
-    record = find_workflow_through(work.state, work.ownership, operation.queue, operation.workflow)
-    if record is None:
-        return Refused(WORKFLOW_NOT_FOUND)
+def _cancel(work: UnitOfWork, record: Workflow) -> Done:
     if record.phase <= Phase.RUNNING:
         with OpenWorkflow(work, record) as workflow:
             record.is_cancelled = True
@@ -55,63 +62,14 @@ def _cancel(work: UnitOfWork, operation: CancelWorkflow) -> Done | Refused:
     return Done()
 
 
-def _complete(work: UnitOfWork, operation: CompleteStep, bodies: EntryBlock) -> Done | Refused:
-    if (queue := work.queue(operation.queue)) is None:
-        return Refused(QUEUE_NOT_FOUND)
-    result = read_block(bodies, 1) if operation.has_result else None
-    if operation.has_result and (result is None or result.sizes[0] > WORKFLOW_RESULT_BYTES_MAX):
-        return Refused(MALFORMED)
-    found = _find_step(work, queue, operation)
-    if found is not None and (workflow := OpenWorkflow(work, found[0])).awaits(found[1]):
-        with workflow:
-            refused = _check_quota(work, workflow, result) or _succeed(work, workflow, found[1], operation, result)
-    else:
-        refused = _ack(work, operation)
-    if refused is not None:
-        return refused
-    enqueuing.unblock(work, queue.name, 2 * enqueuing.STEP_COST)
-    return Done()
-
-
-def _find_step(work: UnitOfWork, queue: Queue, operation: CompleteStep) -> tuple[Workflow, Node] | None:
-    """Find the step of a receipt, also if its message has moved to a dead-letter queue since."""
-    message_id = operation.message_id
-    queue, message_id = forwards.follow(work, queue, operation.token, message_id) or (queue, message_id)
-    chunk = work.find_chunk(queue, message_id)
-    return None if chunk is None else find_step(work.state, queue.number, message_id, chunk.record)
-
-
-def _check_quota(work: UnitOfWork, workflow: OpenWorkflow, result: ParsedBlock | None) -> Refused | None:
-    if result is None or not work.shard.quotas or (catalog := catalog_of(work.state, workflow.record)) is None:
-        return None
-    name = workflow.record.queues[0]
-    return usage.refuse_bytes(work, name, catalog.owner, result.sizes[0], 0, factor=WORKFLOW_QUOTA_FACTOR)
-
-
-def _succeed(
-    work: UnitOfWork, workflow: OpenWorkflow, step: Node, operation: CompleteStep, result: ParsedBlock | None
-) -> Refused | None:
-    sender = _sender_of(work, step)
-    work.follows_steps = False
-    refused = _ack(work, operation)
-    work.follows_steps = True
-    if refused is not None:
-        return refused
-    step.queue_number = 0
-    if result is not None:
-        contents.hold(workflow, step, result, 0, sender)
-    workflow.end_node(step)
-    progress.advance(work, workflow)
-    return None
-
-
-def _sender_of(work: UnitOfWork, step: Node) -> str:
-    """Return the sender of a step whose message is in a queue."""
-    queue = work.queue_by_number(step.queue_number)
-    chunk = None if queue is None else work.find_chunk(queue, step.message_id)
-    assert chunk is not None, "the step was found through its message"
-    return chunk.record.sender
-
-
-def _ack(work: UnitOfWork, operation: CompleteStep) -> Refused | None:
-    return None if settle(work, operation.ack) == Settled([]) else Refused(STALE_RECEIPT)
+def _cancel_job(work: UnitOfWork, operation: CancelJob) -> Outcome:
+    """While its continuation is being uploaded, a job has both a message and a workflow."""
+    queue = work.queue(operation.queue)
+    message = queue and find_message(work, queue, operation.message_id)
+    record = find_workflow(work.state, id_of_job(operation.queue, operation.message_id))
+    is_running = record is not None and record.phase <= Phase.RUNNING
+    sender = message[0].record.sender if message else read_sender(work.state, record) if record else ""
+    if operation.only_from and (message or is_running) and operation.only_from not in lineage(work.state, sender):
+        return Refused(RESULT_FORBIDDEN)
+    outcome = cancel_message(work, CancelMessage(operation.queue, operation.message_id))
+    return _cancel(work, record) if record and is_running else outcome

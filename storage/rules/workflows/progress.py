@@ -1,17 +1,20 @@
 """Takes a workflow through its phases, a bounded number of steps at a time. Its timer continues the rest."""
 
+from trimaran.storage import records
 from trimaran.storage.limits import WORKFLOW_OPERATION_STEPS
-from trimaran.storage.records.workflows import NO_NODE, Node, NodeState, Phase
-from trimaran.storage.rules.workflows import cleanup
+from trimaran.storage.records.workflows import NO_NODE, Node, NodeState, Phase, signal_key
+from trimaran.storage.rules.workflows import cleanup, contents
 from trimaran.storage.rules.workflows.enqueuing import STEP_COST, enqueue
 from trimaran.storage.work.unit_of_work import UnitOfWork
-from trimaran.storage.work.workflows import OpenWorkflow, catalog_of, read_workflow
+from trimaran.storage.work.workflows import OpenWorkflow, catalog_of, read_details, read_signal, read_workflow
+
+SIGNAL_REUSED = "another step has already waited for its signal: give each wait a name of its own"
 
 
-def begin(work: UnitOfWork, workflow: OpenWorkflow) -> None:
-    """Start a workflow whose nodes are all stored."""
+def begin(work: UnitOfWork, workflow: OpenWorkflow, root: Node) -> None:
+    """Start a workflow or a continuation whose nodes are all stored."""
     workflow.record.phase = Phase.RUNNING
-    _start(work, workflow, workflow.node(0))
+    _start(work, workflow, root)
     advance(work, workflow)
 
 
@@ -32,7 +35,10 @@ def advance(work: UnitOfWork, workflow: OpenWorkflow, steps_max: int = WORKFLOW_
     while steps < steps_max:
         if record.phase is Phase.RUNNING and (number := workflow.next_scheduled()) is not None:
             node = workflow.node(number)
-            (_start_member if node.state is NodeState.ACTIVE else _report)(work, workflow, node)
+            if node.state is NodeState.WAITING:
+                cleanup.abandon_next(work, workflow, node)
+            else:
+                (_start_member if node.state is NodeState.ACTIVE else _report)(work, workflow, node)
             steps += STEP_COST
         elif record.phase is Phase.CLOSING:
             cleanup.close_next(work, workflow)
@@ -47,13 +53,31 @@ def advance(work: UnitOfWork, workflow: OpenWorkflow, steps_max: int = WORKFLOW_
 
 def _start(work: UnitOfWork, workflow: OpenWorkflow, node: Node) -> None:
     if node.kind == "step":
-        enqueue(work, workflow, node)
+        if not _is_decided_by_signal(work, workflow, node):
+            enqueue(work, workflow, node)
     elif node.members:
         node.next_member = node.number + 1
         workflow.put(node, NodeState.ACTIVE)
         workflow.schedule(node)
     else:
         workflow.end_node(node)
+
+
+def _is_decided_by_signal(work: UnitOfWork, workflow: OpenWorkflow, step: Node) -> bool:
+    """Let a step wait for its signal, if it has one. Returns True if it has ended at once."""
+    if not (name := read_details(work.state, workflow.record, step.number).signal):
+        return False
+    signal = read_signal(work.state, workflow.record, name)
+    if signal.node != NO_NODE:
+        workflow.fail_step(step, "failed", SIGNAL_REUSED)
+    else:
+        signal.node = step.number
+        work.state.put(signal_key(workflow.record.number, name), records.encode(signal))
+        if signal.value is None:
+            return False
+        workflow.end_node(step)
+    contents.discard(workflow, step)
+    return True
 
 
 def _start_member(work: UnitOfWork, workflow: OpenWorkflow, node: Node) -> None:
