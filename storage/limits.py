@@ -443,7 +443,7 @@ TIME_ZONE_CHARACTERS_MAX = 64
 """Maximum length of a time zone name: twice that of the longest one."""
 
 WORKFLOW_NODES_MAX = 2_000_000
-"""Maximum steps, chains and groups of a workflow, with those of its continuations. Each is a record."""
+"""Maximum steps, chains and groups of a workflow, with those of its continuations, also of abandoned ones."""
 
 WORKFLOW_DEPTH_MAX = 500
 """Maximum nesting of chains and groups, also through continuations. One node can complete all that enclose it."""

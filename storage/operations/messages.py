@@ -240,13 +240,22 @@ class MessageStatus(msgspec.Struct, array_like=True, frozen=True, tag=56):
     note: str | None = None
     final_state: FinalState | None = None
     """The message's final state, if it has left the queue."""
-    workflow: str = ""
-    """The workflow as which it has continued, while that is stored."""
+
+    @property
+    def workflow(self) -> str:
+        """The workflow as which it has continued, while that is stored."""
+        return ""
 
     @property
     def is_end(self) -> bool:
         """Whether the message has left the queue or is dead, so that waiting can end."""
         return self.final_state is not None or self.state == "dead"
+
+
+class ContinuedStatus(MessageStatus, frozen=True, tag=314):
+    """The status of a message that has continued as a workflow."""
+
+    workflow: str = ""
 
 
 class MessageSender(msgspec.Struct, array_like=True, frozen=True, tag=263):
@@ -290,6 +299,7 @@ MessageOutcome = (
     | HistoryWithTraceback
     | Reasons
     | MessageStatus
+    | ContinuedStatus
     | MessageSender
     | Lifetimes
 )

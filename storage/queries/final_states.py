@@ -7,6 +7,7 @@ from trimaran.storage.limits import ID_END
 from trimaran.storage.lookup import find_message, find_queue, state_of
 from trimaran.storage.operations.messages import (
     AwaitCompletion,
+    ContinuedStatus,
     FinalState,
     GetSender,
     HistoryWithTraceback,
@@ -16,10 +17,10 @@ from trimaran.storage.operations.messages import (
 )
 from trimaran.storage.operations.refusals import MESSAGE_NOT_FOUND, QUEUE_NOT_FOUND, RESULT_FORBIDDEN, Refused
 from trimaran.storage.records import DEAD, Chunk, Event, History, NoteWithSender, Queue, Segment
-from trimaran.storage.records.workflows import Phase, id_of_job
+from trimaran.storage.records.workflows import id_of_job
 from trimaran.storage.work import history, tracebacks
 from trimaran.storage.work.backup import is_skipped
-from trimaran.storage.work.workflows import find_workflow
+from trimaran.storage.work.workflows import find_workflow, is_provisional
 
 MOVES_MAX = 16
 """Maximum moves through which a message is followed. Redriven dead letters can move in a cycle."""
@@ -66,8 +67,9 @@ def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
         if final_state.what == NEVER_SENT:
             return Refused(MESSAGE_NOT_FOUND, final_state=final_state)
         workflow = find_workflow(state, id_of_job(queue.name, message_id))
-        continued = "" if workflow is None or workflow.phase is Phase.UPLOADING else workflow.id
-        return MessageStatus(message_id, "", "", text, final_state, continued)
+        if workflow is not None and not is_provisional(state, workflow):
+            return ContinuedStatus(message_id, "", "", text, final_state, workflow.id)
+        return MessageStatus(message_id, "", "", text, final_state)
     dead = found[2].dead if found[2].due_ms == DEAD else None
     return MessageStatus(message_id, state_of(found[2]), "" if dead is None else dead.reason, text)
 

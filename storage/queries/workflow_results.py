@@ -9,7 +9,7 @@ from trimaran.storage.limits import ID_END
 from trimaran.storage.lookup import find_message, find_queue, read_messages
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.workflows.queries import ReadStepInput, ResultItem, ResultPage
+from trimaran.storage.operations.workflows.queries import ReadStepInput, ResultItem, ResultPage, ResultPageWithSignals
 from trimaran.storage.queries.final_states import is_foreign
 from trimaran.storage.records.workflows import NO_NODE, Node, NodeState, Workflow
 from trimaran.storage.work.workflow_steps import find_step, is_cancelled
@@ -44,11 +44,12 @@ def read_result(
     node_at = cache(partial(read_node, state, workflow))
     number: int | None = max(start, root)
     # A `start` that the client has made up must reveal nothing outside the result.
-    first = find_node(state, workflow, max(start, root)) if start < workflow.uploaded else None
+    first = find_node(state, workflow, max(start, root)) if start < workflow.size else None
     if first is None or root not in (each.number for each in _upwards(node_at, first)):
         number = None
     items = list[ResultItem]()
     values = list[block.StoredMessage]()
+    signals = dict[int, tuple[str, str]]()
     size = 0
     for _ in range(PAGE_NODES_MAX):
         if number is None or size >= PAGE_BYTES_MAX:
@@ -74,12 +75,14 @@ def read_result(
         else:
             name = read_details(state, workflow, node.number).signal
             signal = read_signal(state, workflow, name)
-            if signal.value is not None and is_foreign(state, read_sender(state, workflow), sender):
-                return Refused(refusals.RESULT_FORBIDDEN), b""
-            items.append(ResultItem(signal=None if signal.value is None else (name, signal.value)))
+            if signal.value is not None:
+                if is_foreign(state, read_sender(state, workflow), sender):
+                    return Refused(refusals.RESULT_FORBIDDEN), b""
+                signals[len(items)] = name, signal.value
+            items.append(ResultItem())
             size += signal.size
         number = number or _next_member(node_at, node, root)
-    return ResultPage(items, number), block.join(values)
+    return ResultPageWithSignals(items, number, signals) if signals else ResultPage(items, number), block.join(values)
 
 
 def _upwards(node_at: Callable[[int], Node], node: Node) -> Iterator[Node]:

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from trimaran.storage import keys
 from trimaran.storage.authorities import lineage
 from trimaran.storage.base.protocols import State
+from trimaran.storage.levels import PIPELINES_LEVEL, read_level
 from trimaran.storage.limits import WORKFLOW_NAME_BYTES_MAX, fits
 from trimaran.storage.lookup import find_message, find_queue, state_of
 from trimaran.storage.operations import refusals
@@ -14,6 +15,9 @@ from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID
 from trimaran.storage.operations.workflows.queries import (
+    DetailedStepPage,
+    DetailedWorkflowInfo,
+    DetailedWorkflowList,
     FindWorkflow,
     GetWorkflow,
     ListSteps,
@@ -31,11 +35,12 @@ from trimaran.storage.placement import find_ownership, listed
 from trimaran.storage.queries.final_states import find_note
 from trimaran.storage.queries.message_summaries import Located, Page
 from trimaran.storage.queries.workflow_results import PAGE_BYTES_MAX, read_input, read_result
+from trimaran.storage.records import Queue
 from trimaran.storage.records import workflows as stored
-from trimaran.storage.records.workflows import NO_DETAILS, NO_NODE, STATUSES, Node, NodeState, Phase, Signal, Workflow
+from trimaran.storage.records.workflows import NO_DETAILS, NO_NODE, STATUSES, Node, NodeState, Signal, Workflow
+from trimaran.storage.work.workflow_steps import waits_for
 from trimaran.storage.work.workflows import (
     find_catalog,
-    find_node,
     find_workflow,
     find_workflow_through,
     read_details,
@@ -81,6 +86,8 @@ def _describe(state: State, workflow: Workflow, only_name: str) -> WorkflowInfo:
     failures = [read_node(state, workflow, number) for number in numbers if number != NO_NODE][:FAILURES_MAX]
     queues = workflow.queues if workflow.steps[NodeState.BLOCKED] else []
     blocking = [name for name in queues if state.first(stored.blocked_prefix(name) + keys.u32(workflow.number))]
+    if read_level(state) < PIPELINES_LEVEL:
+        return WorkflowInfo(workflow, failures, blocking)
     counts = {
         name: stored.decode_counts(record)
         for name, record in _by_name(state, stored.counts_key(workflow.number, ""), only_name)
@@ -91,7 +98,7 @@ def _describe(state: State, workflow: Workflow, only_name: str) -> WorkflowInfo:
         for name, record in _by_name(state, stored.signal_key(workflow.number, ""))
         if (signal_state := _signal_state(state, workflow, name, stored.decode_signal(record)))
     }
-    return WorkflowInfo(workflow, failures, blocking, _submission(state, workflow), counts, signals)
+    return DetailedWorkflowInfo(workflow, failures, blocking, _submission(state, workflow), counts, signals)
 
 
 def _by_name(state: State, prefix: bytes, start: str = "") -> list[tuple[str, bytes]]:
@@ -100,16 +107,14 @@ def _by_name(state: State, prefix: bytes, start: str = "") -> list[tuple[str, by
 
 
 def _signal_state(state: State, workflow: Workflow, name: str, signal: Signal) -> SignalState | None:
-    """Return None if the signal can no longer have an effect, because its workflow has ended."""
+    """Return None for a wait that was cancelled."""
     if signal.value is not None:
         return "kept" if signal.node == NO_NODE else "delivered"
     if workflow.is_cancelled:
         return None
     step = read_node(state, workflow, signal.node)
-    message = _message_of(state, step)
-    is_waiting = step.state is NodeState.BLOCKED or (message is not None and message.state == "delayed")
-    is_same_step = read_details(state, workflow, step.number).signal == name
-    return "waiting" if is_waiting and is_same_step and workflow.phase is Phase.RUNNING else "timed_out"
+    found = _locate(state, step)
+    return "waiting" if waits_for(state, workflow, step, name, found[1].segment if found else None) else "timed_out"
 
 
 def _submission(state: State, workflow: Workflow) -> Submission:
@@ -119,16 +124,17 @@ def _submission(state: State, workflow: Workflow) -> Submission:
 
 
 def _list_steps(state: State, workflow: Workflow, query: ListSteps) -> StepPage:
-    page = StepPage(workflow, [], None, _submission(state, workflow), {}, {})
-    numbers = range(max(0, query.start), workflow.uploaded)
+    page = DetailedStepPage(workflow, [], None, _submission(state, workflow), {}, {})
+    start = keys.u32(min(max(0, query.start), workflow.size))
     resume = None
     size = 0
-    for count, number in enumerate(numbers):
+    for count, (_, record) in enumerate(state.scan(stored.nodes_prefix(workflow.number), start)):
+        node = stored.decode_node(record)
+        number = node.number
         if count == LIST_MAX or size >= PAGE_BYTES_MAX:
             resume = number
             break
-        node = find_node(state, workflow, number)
-        if node is None or not (query.with_containers or node.kind == "step"):
+        if node.kind in ("chain", "group") and not query.with_containers:
             continue
         page.steps.append(node)
         if (details := read_details(state, workflow, number)) is not NO_DETAILS:
@@ -141,21 +147,30 @@ def _list_steps(state: State, workflow: Workflow, query: ListSteps) -> StepPage:
         if (parent := read_node(state, workflow, nodes[0].parent)).kind not in ("chain", "group"):
             break  # a continuation is listed as a tree of its own
         nodes.insert(0, parent)
-    return replace(page, resume=resume)
+    return replace(page, resume=resume) if read_level(state) >= PIPELINES_LEVEL else StepPage(workflow, nodes, resume)
 
 
-def _message_of(state: State, step: Node) -> StepMessage | None:
+def _locate(state: State, step: Node) -> tuple[Queue, Located] | None:
     queue = find_queue(state, step.queue) if step.queue_number else None
     if not queue or queue.number != step.queue_number or not (found := find_message(state, queue, step.message_id)):
         return None
-    segment = found[2]
+    return queue, Located(*found, step.message_id)
+
+
+def _message_of(state: State, step: Node) -> StepMessage | None:
+    if (found := _locate(state, step)) is None:
+        return None
+    queue, message = found
+    segment = message.segment
     note = find_note(state, queue, step.message_id)
-    error = Page(state, queue).last_error(Located(*found, step.message_id))
+    error = Page(state, queue).last_error(message)
     return StepMessage(state_of(segment), segment.attempts, max(segment.due_ms, 0), note.text if note else None, error)
 
 
 def _page(state: State, workflows: list[Workflow], resume: int | None = None) -> WorkflowList:
-    return WorkflowList(workflows, resume, [_submission(state, each) for each in workflows])
+    if read_level(state) < PIPELINES_LEVEL:
+        return WorkflowList(workflows, resume)
+    return DetailedWorkflowList(workflows, resume, [_submission(state, each) for each in workflows])
 
 
 def _list(state: State, query: ListWorkflows) -> WorkflowList | Refused:

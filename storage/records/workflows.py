@@ -88,7 +88,7 @@ class Workflow(msgspec.Struct, array_like=True):
     size: int
     """The number of its nodes, of which `uploaded` are stored.
 
-    A continuation raises both at its first part. Its numbers lack nodes while it is incomplete or abandoned.
+    A continuation raises it at its first part. If that is abandoned, its numbers stay without nodes.
     """
     created_ms: Instant
     steps: list[int]

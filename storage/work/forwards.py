@@ -26,12 +26,14 @@ def remember(chunk: OpenChunk, segment: Segment, target: Queue, message_id: int)
 
 
 def follow(work: UnitOfWork, queue: Queue, token: int, message_id: int) -> tuple[Queue, int] | None:
-    """Return the new queue and id of a message that has moved by itself while this lease token was valid."""
-    found = work.state.get(keys.forward_key(keys.forward_subject(queue.number, token, message_id)))
-    forward = None if found is None else records.decode_forward(found)
-    if forward is None or (target := work.queue_by_number(forward.number)) is None:
+    """Return the new queue and id of a message that has moved while this lease token was valid."""
+    key = keys.forward_key(keys.forward_subject(queue.number, token, message_id))
+    if (found := work.state.floor(key[:-8], key[-8:])) is None:
         return None
-    return target, forward.message_id
+    forward = records.decode_forward(found[1])
+    position = message_id - keys.read_u64(found[0][-8:])
+    target = work.queue_by_number(forward.number) if position < forward.count else None
+    return None if target is None else (target, forward.message_id + position)
 
 
 def ack(work: UnitOfWork, queue: Queue, claim: Claim, notes: dict[int, str]) -> set[int]:

@@ -6,11 +6,12 @@ These functions run while the message's chunk is open, so they touch no queue. T
 import re
 
 from trimaran.storage.base.protocols import State
+from trimaran.storage.lookup import state_of
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.records.workflows import STEP_KEY_PREFIX, Ending, Node, NodeState, Workflow
 from trimaran.storage.work import history
 from trimaran.storage.work.interfaces import ChunkHandle, Work
-from trimaran.storage.work.workflows import OpenWorkflow, find_node, find_record, find_workflow
+from trimaran.storage.work.workflows import OpenWorkflow, find_node, find_record, find_workflow, read_details
 
 _STEP_KEY = re.compile(STEP_KEY_PREFIX + r"([^/]+)/([0-9]{1,9})")
 _PURGED = "purged"
@@ -35,6 +36,14 @@ def is_cancelled(state: State, chunk: Chunk) -> bool:
     """Whether a message's key names a cancelled workflow, even if it is a copy or the workflow is being deleted."""
     parts = None if chunk.extras is None else _STEP_KEY.fullmatch(chunk.extras.key)
     return parts is not None and (workflow := find_record(state, parts[1])) is not None and workflow.is_cancelled
+
+
+def waits_for(state: State, workflow: Workflow, step: Node, signal: str, segment: Segment | None) -> bool:
+    """Whether a signal would still complete the step that it names. `segment` is that of the step's message."""
+    if read_details(state, workflow, step.number).signal != signal:
+        return False  # after its timeout, another step has replaced it
+    is_delayed = segment is not None and state_of(segment) == "delayed" and not segment.attempts
+    return step.state is NodeState.BLOCKED or (step.state is NodeState.ACTIVE and is_delayed)
 
 
 def _followed(chunk: ChunkHandle) -> tuple[Workflow, Node] | None:

@@ -85,6 +85,18 @@ def read_node(state: State, workflow: Workflow, number: int) -> Node:
     return stored.decode_node(found)
 
 
+def next_node(state: State, workflow: Workflow) -> Node | None:
+    """Return the node that a sweep visits next, or None at its end."""
+    found = state.first(stored.nodes_prefix(workflow.number), u32(workflow.cursor))
+    return None if found is None else stored.decode_node(found[1])
+
+
+def is_provisional(state: State, workflow: Workflow) -> bool:
+    """Whether it holds only a part of a job's continuation. The job may still end otherwise, or upload another one."""
+    first = read_node(state, workflow, 0)
+    return first.kind == "step" and stored.id_of_job(first.queue, first.message_id) == workflow.id
+
+
 def last_node(state: State, workflow: Workflow, root: Node) -> Node:
     """Return the last stored node of a continuation that has not started."""
     found = state.floor(stored.nodes_prefix(workflow.number), u32(root.end - 1))
@@ -139,7 +151,7 @@ class OpenWorkflow:
     @property
     def is_deleted(self) -> bool:
         """Whether its last node has been deleted."""
-        return self.record.phase is Phase.DELETING and self.record.cursor == self.record.uploaded
+        return self.record.phase is Phase.DELETING and next_node(self.work.state, self.record) is None
 
     def node(self, number: int) -> Node:
         """Read a node. Call `put` after a change."""

@@ -64,8 +64,17 @@ from trimaran.storage.operations.sign_outs import GetSignOuts, SignOut
 from trimaran.storage.operations.stuck import FindFailingSchedules, FindStuckMessages
 from trimaran.storage.operations.timers import RunTimers, SetCalendar
 from trimaran.storage.operations.transactions import Transaction
-from trimaran.storage.operations.workflows.commands import CancelWorkflow, CompleteStep, PlannedNode, UploadWorkflow
+from trimaran.storage.operations.workflows.commands import (
+    CancelJob,
+    CancelWorkflow,
+    CompleteStep,
+    ContinueMessage,
+    PlannedNode,
+    SendSignal,
+    UploadWorkflow,
+)
 from trimaran.storage.operations.workflows.queries import (
+    FindWorkflow,
     GetWorkflow,
     ListSteps,
     ListWorkflows,
@@ -77,7 +86,7 @@ from trimaran.storage.records import Quota
 from trimaran.storage.records.authorities import Actor
 from trimaran.storage.records.push import PushSettings, decode_push_target
 from trimaran.storage.records.shards import Change, DataShard, Founding, ShardMap, Step, Task
-from trimaran.storage.records.workflows import decode_workflow
+from trimaran.storage.records.workflows import StepDetails, decode_workflow
 from trimaran.storage.rules.publish import target_of
 from trimaran.storage.settings import QueueSettings, Rate
 from trimaran.storage.subscription_queues import subscription_name, subscription_queue
@@ -135,7 +144,7 @@ class Writer:
 
 
 def _message_count(operation) -> int:
-    if isinstance(operation, UploadWorkflow):
+    if isinstance(operation, UploadWorkflow | ContinueMessage):
         return len(operation.steps)
     if isinstance(operation, CompleteStep):
         return int(operation.has_result)
@@ -161,6 +170,7 @@ def scripts() -> list[Script]:
     cases += (_ledgers, _batch_starts, _combined_publishes)
     cases += (_unlimited_retention, _used_ids)
     cases += (_workflow_digests, _declined_backups)
+    cases += (_continued_steps, _continued_jobs, _signals)
     cases += (_rate_windows, _changed_limits)
     cases += (_references,)
     cases += (_history_space, _digest_secrets)
@@ -644,6 +654,76 @@ def _workflow_digests() -> Writer:
     log.do(CancelWorkflow("q", "w"))
     for _ in range(2):
         log.after(15 * DAY_MS)
+    return log
+
+
+def _continue(message_id: int, token: int, *nodes: PlannedNode, first: int = 0) -> ContinueMessage:
+    return ContinueMessage("q", message_id, token, first, list(nodes), MINUTE_MS, "job", note="note")
+
+
+def _continued_steps() -> Writer:
+    log = Writer("steps that continue", WORKFLOW_DEPTH_MAX=2, WORKFLOW_NODES_MAX=20)
+    plain, group = PlannedNode("step", queue="q", name="task"), PlannedNode("group", 3)
+    step = msgspec.structs.replace(plain, details=StepDetails("page=1"))
+    log.do(RaiseLevel(13))
+    log.queue("q")
+    log.do(_upload("old", plain))
+    log.do(RaiseLevel(14))
+    log.do(*[_upload("w", PlannedNode("chain", 2), step, step)] * 2, Receive("q", 2, 1000, 1))
+    log.do(_continue(1, 1, step), _continue(2, 1, step, first=1), _continue(2, 1, PlannedNode("group", 19)))
+    log.do(_continue(2, 1, group, step), _continue(2, 1, step, first=3))
+    log.after(MINUTE_MS)
+    log.do(Receive("q", 2, 0, 2), _continue(2, 1, step, step, first=2), _continue(2, 2, group, step))
+    log.do(_continue(2, 2, step, step, first=2), _continue(3, 2, PlannedNode("group")))
+    log.after(0)
+    log.do(Receive("q", 3, 0, 3), _continue(4, 3, PlannedNode("chain", 1), step), _continue(5, 3, group, step))
+    log.do(*(CompleteStep("q", message_id, 3, True) for message_id in (4, 5, 6)))
+    log.after(0)
+    log.do(Receive("q", 1, 0, 4), CompleteStep("q", 7, 4, True))
+    for _ in range(2):
+        log.after(15 * DAY_MS)
+    return log
+
+
+def _continued_jobs() -> Writer:
+    log, step = Writer("jobs that continue"), PlannedNode("step", queue="q", name="task")
+    group = PlannedNode("group", 2)
+    log.do(RaiseLevel(14))
+    log.queue("dead")
+    log.queue("q", attempts_max=1, dead_letter_queue="dead")
+    log.send("q", 6)
+    log.do(Receive("q", 6, 1000, 1), _continue(1, 1, group, step, step), _continue(2, 1, step))
+    log.do(_continue(3, 1, group), _continue(3, 1, group, step), SendSignal("q", "q.3", "go", "1"))
+    log.do(CancelJob("q", 3, "other"), CancelJob("q", 3), CancelJob("q", 2), CancelJob("q", 2))
+    log.do(_continue(4, 1, group), Ack("q", [Claim(1, 4, 1)]), CancelJob("q", 4), _continue(5, 1, group))
+    log.after(2000)
+    log.do(CancelWorkflow("q", "q.5", is_own=True), _continue(5, 1, step), _continue(6, 1, step))
+    for _ in range(3):
+        log.after(15 * DAY_MS)
+    return log
+
+
+def _signals() -> Writer:
+    log, names = Writer("signals"), ("early", "waiting", "late", "blocked", "early")
+    timeouts = [Options(delay_ms=1000 if name == "late" else DAY_MS) for name in names]
+    waits = [
+        PlannedNode("step", 0, False, "q", name, each, StepDetails("", name))
+        for name, each in zip(names, timeouts, strict=True)
+    ]
+    log.do(RaiseLevel(14))
+    log.queue("q", messages_max=2)
+    log.do(_upload("w", PlannedNode("chain", 7), PlannedNode("group", 5, allows_failures=True), *waits))
+    log.do(*(SendSignal("q", "w", "early", value) for value in "112"), SendSignal("q", "w", "early", "3", True))
+    log.do(_upload("w", PlannedNode("step", queue="q", name="task"), first=7))
+    log.after(0)
+    log.after(1000)
+    log.do(*(SendSignal("q", "w", name, "4") for name in ("blocked", "waiting", "late", "unused")))
+    log.do(Receive("q", 1, 0, 1), CompleteStep("q", 2, 1, True))
+    log.after(0)
+    log.do(Receive("q", 1, 0, 2), CompleteStep("q", 3, 2, True))
+    log.after(0)
+    log.do(SendSignal("q", "w", "last", "5"))
+    log.after(15 * DAY_MS)
     return log
 
 
@@ -1340,4 +1420,5 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         queue = workflow.queues[-1]
         yield from (GetWorkflow(queue, workflow.id), ReadWorkflowResult(queue, workflow.id), ListWorkflows(queue, 1))
         yield from (ListSteps(queue, workflow.id), ListSteps(queue, workflow.id, 2, with_containers=True))
+        yield from (FindWorkflow(workflow.id), GetWorkflow(queue, workflow.id, name="task"))
         yield from (ReadStepInput(queue, message_id) for message_id in (1, 7))

@@ -157,6 +157,8 @@ STORED = {
     "record: workflow": workflows.Workflow,
     "record: workflow catalog": workflows.Catalog,
     "record: workflow node": workflows.Node,
+    "record: workflow step details": workflows.StepDetails,
+    "record: workflow signal": workflows.Signal,
     "file: identity": identity.Identity,
     "file: segment head": log_format.SegmentHeader,
     "file: segment tail": log_format.Footer,

@@ -11,10 +11,10 @@ NOT_FROM_RULES = {
     "matching_too_long": "the leader refuses before it proposes, when routing a publish takes too many steps",
     "members_not_ready": "the leader or a gateway refuses to propose a raise of the level",
     "redrive_filter": "the leader or a query finds that a stored filter does not compile",
-    "result_forbidden": "only a query gives it",
+    "result_forbidden": "below level 14, only a query gives it",
     "routes_not_found": "only a query gives it",
     "upgrade_not_finished": "the leader or a gateway refuses to propose an operation above the level",
-    "workflow_cancelled": "only a query gives it",
+    "workflow_cancelled": "below level 14, only a query gives it",
     "workflow_has_no_result": "only a query gives it",
 }
 """Refusals that no rule can give, so no log can reach them."""

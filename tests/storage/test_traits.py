@@ -28,7 +28,7 @@ def commands(condition):
 
 def test_paused_cluster_refuses_what_moves_or_expires_messages():
     refused = {"Send", "Receive", "Publish", "Transaction", "RunTimers", "FireSchedule", "StepRedrive"}
-    refused |= {"UploadWorkflow", "CompleteStep", "SetCalendar"}
+    refused |= {"UploadWorkflow", "ContinueMessage", "CompleteStep", "SendSignal", "SetCalendar"}
     assert commands(lambda traits: not traits.runs_while_paused) == refused, "list a new such command above"
 
 
@@ -145,6 +145,7 @@ CARRIERS = [
     (example("Publish", count=1, enveloped=True), TWO_MESSAGES),
     (Transaction([Send("a", 1), Send("b", 2)], [len(ONE_MESSAGE), len(TWO_MESSAGES)]), ONE_MESSAGE + TWO_MESSAGES),
     (example("UploadWorkflow", nodes=[example("PlannedNode", kind="step")]), ONE_MESSAGE),
+    (example("ContinueMessage", nodes=[example("PlannedNode", kind="step")]), ONE_MESSAGE),
     (example("CompleteStep", has_result=True), ONE_MESSAGE),
     (example("FireSchedule"), ONE_MESSAGE),
 ]

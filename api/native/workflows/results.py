@@ -120,7 +120,8 @@ async def read_small_input(submit_operation: Submit, queue: str, params: StepInp
     A large page would delay the stream's other frames. So might many failures or signals.
     """
     reply = await submit_operation(ReadStepInput(queue, params.message_id, 0, params.check_only))
-    if len(reply.block) > UNCOUNTED_BYTES or any(item.failure or item.signal for item in reply.outcome.items):
+    page = reply.outcome
+    if len(reply.block) > UNCOUNTED_BYTES or page.signals or any(item.failure for item in page.items):
         return ResultPageOut([], 0)
     return _page(reply, grant)
 
@@ -143,13 +144,14 @@ def _page(reply: Reply[ResultPage], grant: Grant, *, with_text: bool = True) -> 
     values = messages_in(reply.block, sum(item.has_value for item in page.items))
     items = [
         ResultItemOut(
-            str(next(values).body, "utf-8") if item.has_value else item.signal[1] if item.signal else UNSET,
+            str(next(values).body, "utf-8") if item.has_value else UNSET,
             UNSET if item.members is None else item.members,
             UNSET if item.failure is None else failed_step(item.failure, grant, with_text=with_text),
-            item.signal[0] if item.signal else UNSET,
         )
         for item in page.items
     ]
+    for position, (name, value) in page.signals.items():
+        items[position] = ResultItemOut(value, signal=name)
     return ResultPageOut(items, UNSET if page.resume is None else page.resume)
 
 

@@ -1,6 +1,5 @@
 """Listing workflows, and reading the state of one and of its steps."""
 
-from itertools import repeat
 from typing import Annotated, Literal
 
 import msgspec
@@ -163,7 +162,7 @@ async def find_workflow(call: Call, workflow: str) -> WorkflowsOut:
 
 
 def _visible(grant: Grant, page: WorkflowList) -> WorkflowsOut:
-    pairs = zip(page.workflows, page.submissions or repeat(Submission()), strict=False)
+    pairs = zip(page.workflows, page.submissions, strict=True)
     visible = [_summary(grant, *each) for each in pairs if access.may(grant, Right.LOOK, *each)]
     omitted = len(page.workflows) - len(visible)
     return WorkflowsOut(visible, UNSET if page.resume is None else page.resume, omitted or UNSET)

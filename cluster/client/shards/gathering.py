@@ -30,7 +30,7 @@ from trimaran.storage.operations.stuck import (
     StuckQueue,
 )
 from trimaran.storage.operations.topics import ListTopics, TopicList
-from trimaran.storage.operations.workflows.queries import FindWorkflow, WorkflowList
+from trimaran.storage.operations.workflows.queries import DetailedWorkflowList, FindWorkflow, WorkflowList
 from trimaran.storage.placement import Routes
 from trimaran.storage.records import Usage
 
@@ -180,7 +180,7 @@ class Gathering(NamedTuple):
     async def _workflows(self, query: FindWorkflow) -> Outcome:
         found = await all_of(self._part(shard, query) for shard in self.shards)
         pages = [page for page in found if isinstance(page, WorkflowList)]
-        return WorkflowList([*page.workflows for page in pages], None, [*page.submissions for page in pages])
+        return DetailedWorkflowList([*page.workflows for page in pages], None, [*page.submissions for page in pages])
 
     async def _stuck_messages(self, query: FindStuckMessages) -> Outcome:
         """Like a single shard, return the results for the first few queues, in the order of the query."""

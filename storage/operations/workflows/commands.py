@@ -143,7 +143,8 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
 class ContinueMessage(Command["MessageContinued"], frozen=True, tag=310):
     """Upload the nodes that take the place of a leased message. The last node acks the message, and starts them.
 
-    The first part abandons any earlier upload for that message. See `UploadWorkflow` and `CompleteStep`.
+    A first part with a valid receipt abandons any earlier upload for that message, even if it is then refused.
+    See `UploadWorkflow` and `CompleteStep`.
     """
 
     traits = _upload_traits(Right.RECEIVE, PIPELINES_LEVEL)

@@ -117,10 +117,29 @@ class StepPage(msgspec.Struct, array_like=True, frozen=True, tag=167):
     workflow: Workflow
     steps: list[Node]
     resume: int | None
+
+    @property
+    def submission(self) -> Submission:
+        """Empty below level 14, like `details` and `messages`."""
+        return Submission()
+
+    @property
+    def details(self) -> dict[int, StepDetails]:
+        """The details of the steps that have any, by node."""
+        return {}
+
+    @property
+    def messages(self) -> dict[int, StepMessage]:
+        """The messages of the steps that have one, by node."""
+        return {}
+
+
+class DetailedStepPage(StepPage, frozen=True, tag=315):
+    """Returned from level 14 on."""
+
     submission: Submission = Submission()
     details: dict[int, StepDetails] = {}
     messages: dict[int, StepMessage] = {}
-    """Like `details`, by node."""
 
 
 class WorkflowInfo(msgspec.Struct, array_like=True, frozen=True, tag=163):
@@ -129,11 +148,21 @@ class WorkflowInfo(msgspec.Struct, array_like=True, frozen=True, tag=163):
     workflow: Workflow
     failures: list[Node]
     blocking: list[str]
-    submission: Submission = Submission()
-    counts: dict[str, list[int]] = {}
-    """For the first few names, the number of their steps in each `NodeState`."""
-    signals: dict[str, SignalState] = {}
-    """The first few signals, by name."""
+
+    @property
+    def submission(self) -> Submission:
+        """Empty below level 14, like `counts` and `signals`."""
+        return Submission()
+
+    @property
+    def counts(self) -> dict[str, list[int]]:
+        """For the first few names, the number of their steps in each `NodeState`."""
+        return {}
+
+    @property
+    def signals(self) -> dict[str, SignalState]:
+        """The first few signals, by name."""
+        return {}
 
     @property
     def is_pending(self) -> bool:
@@ -141,13 +170,30 @@ class WorkflowInfo(msgspec.Struct, array_like=True, frozen=True, tag=163):
         return self.workflow.status in ("uploading", "running")
 
 
+class DetailedWorkflowInfo(WorkflowInfo, frozen=True, tag=316):
+    """Returned from level 14 on."""
+
+    submission: Submission = Submission()
+    counts: dict[str, list[int]] = {}
+    signals: dict[str, SignalState] = {}
+
+
 class WorkflowList(msgspec.Struct, array_like=True, frozen=True, tag=164):
     """A page of workflows. `resume` is the `start` of the next page, if there is one."""
 
     workflows: list[Workflow]
     resume: int | None = None
+
+    @property
+    def submissions(self) -> list[Submission]:
+        """One for each workflow. They are empty below level 14."""
+        return [Submission()] * len(self.workflows)
+
+
+class DetailedWorkflowList(WorkflowList, frozen=True, tag=317):
+    """Returned from level 14 on."""
+
     submissions: list[Submission] = []
-    """One for each workflow, or none from a leader of the last release."""
 
 
 class ResultItem(msgspec.Struct, array_like=True, frozen=True):
@@ -159,8 +205,6 @@ class ResultItem(msgspec.Struct, array_like=True, frozen=True):
     """A member that has failed, because of this step."""
     has_value: bool = False
     """A step, whose result is the next message of the block."""
-    signal: tuple[str, str] | None = None
-    """A step that a signal has completed: the signal's name and value."""
 
 
 class ResultPage(msgspec.Struct, array_like=True, frozen=True, tag=165):
@@ -169,6 +213,26 @@ class ResultPage(msgspec.Struct, array_like=True, frozen=True, tag=165):
     items: list[ResultItem]
     resume: int | None = None
 
+    @property
+    def signals(self) -> dict[int, tuple[str, str]]:
+        """The name and the value of each signal that has completed a step, by the position of that step's item."""
+        return {}
+
+
+class ResultPageWithSignals(ResultPage, frozen=True, tag=318):
+    """A page with at least one signal."""
+
+    signals: dict[int, tuple[str, str]] = {}
+
 
 WorkflowQuery = GetWorkflow | ListWorkflows | FindWorkflow | ReadWorkflowResult | ReadStepInput | ListSteps
-WorkflowQueryOutcome = WorkflowInfo | WorkflowList | ResultPage | StepPage
+WorkflowQueryOutcome = (
+    WorkflowInfo
+    | DetailedWorkflowInfo
+    | WorkflowList
+    | DetailedWorkflowList
+    | ResultPage
+    | ResultPageWithSignals
+    | StepPage
+    | DetailedStepPage
+)

@@ -17,7 +17,7 @@ from trimaran.storage.rules.messages import cancel_message
 from trimaran.storage.rules.workflows import contents
 from trimaran.storage.work import usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
-from trimaran.storage.work.workflows import OpenWorkflow, find_catalog, find_node, last_node, read_workflow
+from trimaran.storage.work.workflows import OpenWorkflow, find_catalog, last_node, next_node, read_workflow
 
 
 def begin_sweep(workflow: OpenWorkflow, phase: Phase) -> None:
@@ -30,16 +30,7 @@ def begin_sweep(workflow: OpenWorkflow, phase: Phase) -> None:
 def close_next(work: UnitOfWork, workflow: OpenWorkflow) -> None:
     """Close the next node. After a failed step all results stay, because its dead letter may still be retried."""
     record = workflow.record
-    if (node := find_node(work.state, record, record.cursor)) is not None:
-        _close(work, workflow, node)
-    record.cursor += 1
-    if record.cursor == record.uploaded:
-        record.phase = Phase.KEPT
-        record.expires_ms = work.now_ms + _kept_ms(work, record.queues[0], record.kept_bytes)
-
-
-def _close(work: UnitOfWork, workflow: OpenWorkflow, node: Node) -> None:
-    record = workflow.record
+    node = _visit(workflow)
     keeps_result = not record.is_cancelled and (node.is_final or record.steps[NodeState.FAILED])
     if not (node.state is NodeState.SUCCEEDED and keeps_result):
         contents.discard(workflow, node)
@@ -48,6 +39,16 @@ def _close(work: UnitOfWork, workflow: OpenWorkflow, node: Node) -> None:
     if record.is_cancelled:
         workflow.unschedule(node)
         _remove_message(work, workflow, node)
+    if next_node(work.state, record) is None:
+        record.phase = Phase.KEPT
+        record.expires_ms = work.now_ms + _kept_ms(work, record.queues[0], record.kept_bytes)
+
+
+def _visit(workflow: OpenWorkflow) -> Node:
+    node = next_node(workflow.work.state, workflow.record)
+    assert node is not None, "a sweep ends at its last node"
+    workflow.record.cursor = node.number + 1
+    return node
 
 
 def _remove_message(work: UnitOfWork, workflow: OpenWorkflow, step: Node) -> None:
@@ -74,11 +75,9 @@ def delete_next(work: UnitOfWork, workflow: OpenWorkflow) -> None:
     record = workflow.record
     if (extra := work.state.first(extras_prefix(record.number))) is not None:
         work.state.delete(extra[0])
-        if record.cursor == record.uploaded - 1:
-            return  # the last node goes when nothing else is left
-    node = find_node(work.state, record, record.cursor)
-    record.cursor += 1
-    if node is None:
+    node = _visit(workflow)
+    if extra is not None and next_node(work.state, record) is None:
+        record.cursor = node.number  # the last node goes when nothing else is left
         return
     contents.discard(workflow, node)
     if record.is_cancelled:
@@ -97,6 +96,7 @@ def abandon_next(work: UnitOfWork, workflow: OpenWorkflow, root: Node) -> None:
         workflow.forget_step(node)
     workflow.unschedule(node)
     work.state.delete(node_key(workflow.record.number, node.number))
+    workflow.record.uploaded -= 1
 
 
 def queue_deleted(work: UnitOfWork, name: str) -> None:

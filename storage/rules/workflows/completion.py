@@ -30,10 +30,10 @@ def complete(work: UnitOfWork, operation: CompleteStep, bodies: EntryBlock) -> D
                 work, workflow, found[1], operation, result
             )
     else:
-        refused = _ack(work, operation)
+        refused = ack(work, operation)
     if refused is not None:
         return refused
-    enqueuing.unblock(work, queue.name, 2 * enqueuing.STEP_COST)
+    enqueuing.fill_vacancy(work, queue.name)
     return Done()
 
 
@@ -79,10 +79,11 @@ def _sender_of(work: UnitOfWork, step: Node) -> str:
 def ack_step(work: UnitOfWork, operation: CompleteStep) -> Refused | None:
     """Ack a message, and leave its step to the caller."""
     work.follows_steps = False
-    refused = _ack(work, operation)
+    refused = ack(work, operation)
     work.follows_steps = True
     return refused
 
 
-def _ack(work: UnitOfWork, operation: CompleteStep) -> Refused | None:
+def ack(work: UnitOfWork, operation: CompleteStep) -> Refused | None:
+    """Ack a message that no workflow awaits."""
     return None if settle(work, operation.ack) == Settled([]) else Refused(STALE_RECEIPT)

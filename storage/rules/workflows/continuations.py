@@ -11,7 +11,7 @@ from trimaran.storage.records.workflows import NO_NODE, Node, NodeState, Phase, 
 from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.rules.links import link
 from trimaran.storage.rules.messages import find_message
-from trimaran.storage.rules.workflows import cleanup, completion, parts, progress, upload
+from trimaran.storage.rules.workflows import cleanup, completion, enqueuing, parts, progress, upload
 from trimaran.storage.work import forwards
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -35,6 +35,14 @@ def continue_message(work: UnitOfWork, operation: ContinueMessage, bodies: Entry
         record, host = found
     elif earlier and operation.first:
         record, host = earlier, read_node(work.state, earlier, 0)
+    elif earlier:
+        with OpenWorkflow(work, earlier) as abandoned:
+            cleanup.begin_sweep(abandoned, Phase.DELETING)
+    # An earlier upload is abandoned even if this part is refused. Otherwise it could fill the quota forever.
+    if record and not operation.first and host.last_member != NO_NODE:
+        with OpenWorkflow(work, record) as workflow:
+            workflow.abandon_continuation(host)
+            workflow.put(host)
     if isinstance(place := _place(work, operation, record, host), Refused):
         return place
     root, size, tree = place
@@ -42,24 +50,24 @@ def continue_message(work: UnitOfWork, operation: ContinueMessage, bodies: Entry
         return block
     sender = chunk.record.sender
     is_last = tree.parent is None
-    if is_last and (refused := completion.ack_step(work, operation.completion)) is not None:
+    ack = completion.ack_step if is_step else completion.ack
+    if is_last and (refused := ack(work, operation.completion)) is not None:
         return refused
 
-    if earlier and not record:
-        with OpenWorkflow(work, earlier) as abandoned:
-            cleanup.begin_sweep(abandoned, Phase.DELETING)
     with OpenWorkflow(work, record) if record else upload.create(work, operation, job_id, 1, sender) as workflow:
         if record is None:
+            # If the incomplete workflow is cancelled, so is the job.
+            host.queue_number = chunk.queue.number if chunk.queue.name == host.queue else 0
+            workflow.record.uploaded = 1
             workflow.add_steps(host.name, 1)
             workflow.put(host, NodeState.ACTIVE)
         record = workflow.record
         record.expires_ms = work.now_ms + operation.timeout_ms
-        record.size = record.uploaded = max(record.size, root + size)
-        if not operation.first:
-            workflow.abandon_continuation(host)
+        record.size = max(record.size, root + size)
         if root == host.number:
             workflow.forget_step(host)
         else:
+            record.uploaded += len(operation.nodes)
             _attach(workflow, host, root, is_complete=is_last)
         parts.store(work, workflow, operation, tree, block, sender)
         if is_last:
@@ -67,6 +75,8 @@ def continue_message(work: UnitOfWork, operation: ContinueMessage, bodies: Entry
     for name in operation.resource_names:
         if name != record.queues[0]:
             link(work, (record.queues[0], name))
+    if is_last:
+        enqueuing.fill_vacancy(work, operation.queue)
     return MessageContinued(operation.first + len(operation.nodes), size, record.id)
 
 

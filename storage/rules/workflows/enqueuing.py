@@ -34,6 +34,11 @@ def enqueue(work: UnitOfWork, workflow: OpenWorkflow, step: Node) -> None:
         work.set_timer(work.now_ms, keys.TIMER_BLOCKED_STEPS, step.queue.encode())
 
 
+def fill_vacancy(work: UnitOfWork, name: str) -> None:
+    """Give the place of a step that has left its queue to a blocked one, ahead of the timer."""
+    unblock(work, name, 2 * STEP_COST)
+
+
 def unblock(work: UnitOfWork, name: str, steps_max: int) -> int:
     """Enqueue the blocked steps of a queue that fit, those of the oldest workflow first. Returns the steps done.
 

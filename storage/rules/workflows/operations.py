@@ -67,7 +67,8 @@ def _cancel_job(work: UnitOfWork, operation: CancelJob) -> Outcome:
     queue = work.queue(operation.queue)
     message = queue and find_message(work, queue, operation.message_id)
     record = find_workflow(work.state, id_of_job(operation.queue, operation.message_id))
-    is_running = record is not None and record.phase <= Phase.RUNNING
+    # Without the message, an upload is what an earlier run of a finished job has left.
+    is_running = record is not None and record.phase <= Phase.RUNNING and bool(message or record.phase is Phase.RUNNING)
     sender = message[0].record.sender if message else read_sender(work.state, record) if record else ""
     if operation.only_from and (message or is_running) and operation.only_from not in lineage(work.state, sender):
         return Refused(RESULT_FORBIDDEN)

@@ -24,7 +24,7 @@ from trimaran.storage.operations.settle import Claim, Nack
 from trimaran.storage.operations.shards.operations import BeginSplit, Fence, ListNames
 from trimaran.storage.operations.topics import DeleteTopic, PutSubscription, PutTopic
 from trimaran.storage.operations.transactions import Transaction
-from trimaran.storage.operations.workflows.commands import PlannedNode, UploadWorkflow
+from trimaran.storage.operations.workflows.commands import ContinueMessage, PlannedNode, UploadWorkflow
 from trimaran.storage.options import Plan
 from trimaran.storage.queries import shards as shard_queries
 from trimaran.storage.settings import QueueSettings
@@ -179,6 +179,7 @@ def test_names_of_returns_every_name_field(kind: type) -> None:
         PutSchedule: ({"plan": Plan("x", b"", topic="y")}, {"x", "y"}),
         Transaction: ({"steps": [Send("x", 1), Nack("y", [])]}, {"x", "y"}),
         UploadWorkflow: ({"nodes": [PlannedNode("group", 1), PlannedNode("step", queue="x")]}, {"x"}),
+        ContinueMessage: ({"nodes": [PlannedNode("step", queue="x")]}, {"x"}),
         SetOwner: ({"resource": "subscription:x:s"}, {"x"}),
         Adopt: ({"resource": "subscription:x:s"}, {"x"}),
         ListDependents: ({"resource": "queue:x"}, {"x"}),

@@ -10,6 +10,7 @@ from tests.storage.model.workflows import Result, Tree
 from trimaran.storage import keys
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import TIMER_STEPS_MAX
 from trimaran.storage.machine import apply
 from trimaran.storage.operations.entry import encode_entry, encode_item
@@ -19,10 +20,10 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.settle import Claim
 from trimaran.storage.operations.timers import RunTimers
-from trimaran.storage.operations.workflows.commands import CompleteStep, PlannedNode, UploadWorkflow
+from trimaran.storage.operations.workflows.commands import CompleteStep, ContinueMessage, PlannedNode, UploadWorkflow
 from trimaran.storage.operations.workflows.queries import GetWorkflow
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.records.workflows import DIGEST_BYTES
+from trimaran.storage.records.workflows import DIGEST_BYTES, StepDetails
 from trimaran.storage.settings import DAY_MS, QueueSettings
 
 UPLOAD_TIMEOUT_MS = 5000
@@ -32,21 +33,30 @@ def block_of(*bodies: bytes) -> bytes:
     return encode_block([(body, b"") for body in bodies])
 
 
+def _planned(node: Tree) -> PlannedNode:
+    details = StepDetails(node.arguments, node.signal) if node.arguments or node.signal else None
+    place = node.kind, len(node.nodes()) - 1, node.allows_failures
+    return PlannedNode(*place, node.queue, node.name, node.options, details)
+
+
 def upload_of(root: Tree, name="w", queue="q", first=0, count=1000) -> tuple[UploadWorkflow, bytes]:
     """Return the operation that uploads a part of a tree, and its block."""
     nodes = root.nodes()[first : first + count]
-    planned = [
-        PlannedNode(each.kind, len(each.nodes()) - 1, each.allows_failures, each.queue, options=each.options)
-        for each in nodes
-    ]
+    planned = list(map(_planned, nodes))
     block = block_of(*(node.body for node in nodes if node.kind == "step"))
     digests = b"".join(sha256(repr(node.content()).encode()).digest()[:DIGEST_BYTES] for node in nodes)
     return UploadWorkflow(queue, name, first, planned, UPLOAD_TIMEOUT_MS, digests=digests), block
 
 
+def continuation_of(root: Tree, claim: Claim, queue="q", first=0, count=1000) -> tuple[ContinueMessage, bytes]:
+    """Return the operation that uploads a part of a message's continuation, and its block."""
+    part, block = upload_of(root, first=first, count=count)
+    return ContinueMessage(queue, claim.message_id, claim.token, first, part.nodes, UPLOAD_TIMEOUT_MS, "job"), block
+
+
 class Shard:
-    def __init__(self, store=None, now_ms=1_000_000):
-        self.store, self.now_ms = at_level(store or MemoryStore()), now_ms
+    def __init__(self, store=None, now_ms=1_000_000, level=LEVEL_MAX):
+        self.store, self.now_ms = at_level(store or MemoryStore(), level), now_ms
 
     def apply(self, items):
         index, payload = self.store.last_index + 1, encode_entry(self.now_ms, items)
@@ -94,6 +104,8 @@ class Shard:
             bytes(next(values).body) if item.has_value else "failed" if item.failure else item.members
             for item in page.items
         ]
+        for position, signal in page.signals.items():
+            items[position] = signal
         return items if page.resume is None else items + self.read(replace(query, start=page.resume))
 
     def check_nothing_remains(self):
