@@ -26,7 +26,7 @@ from trimaran.storage.operations.workflows.commands import (
     SignalSent,
     WorkflowUploaded,
 )
-from trimaran.storage.operations.workflows.queries import GetWorkflow, ReadWorkflowResult
+from trimaran.storage.operations.workflows.queries import GetWorkflow, ListSteps, ReadWorkflowResult
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +38,7 @@ class Clients:
 
     def __init__(self, cluster, seed):
         self.cluster, self.random = cluster, Random(seed)
-        self.ids, self.waits_s, self.runs = {}, [], Counter()
+        self.ids, self.waits_s, self.runs, self.late_signals = {}, [], Counter(), 0
 
     async def ask(self, operation, block=b""):
         while True:
@@ -76,6 +76,8 @@ class Clients:
         assert sorted(each for each in self.ids if each.startswith(b"page of " + body)) == pages
         assert len({each[:-1] for each in pages}) == 1
         assert list(result.outcome.signals.values()) == [("approval", "true")]
+        if (await self.ask(ListSteps("q", name))).outcome.steps[-1].message_id:
+            self.late_signals += 1
         self.waits_s.append(self.cluster.now_s - asked_s)
 
     async def send_once(self, body):
@@ -138,7 +140,9 @@ def test_workflows_enqueue_each_step_once_and_wake_their_waiters_despite_leader_
         assert cluster.run_until(lambda: bool(infos), 5)
         cluster._check_states()
     assert len(clients.ids) == 8 * (1 + WIDTH) + 8 * (1 + PAGES)
-    assert infos[0].counts.sent == infos[0].counts.acked == len(clients.ids) + 8  # no worker gets a wait
+    # A wait has a message only if it began before its signal arrived, and no worker gets that.
+    assert infos[0].counts.sent == infos[0].counts.acked == len(clients.ids) + clients.late_signals
+    assert 0 < clients.late_signals < 8
     assert max(clients.waits_s) < WAIT_MS / 1000
     assert oracle.totals["copies installed"]
     assert not cluster.violations
