@@ -1,6 +1,6 @@
 """Reads the result of a workflow, and the input of a step."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import cache, partial
 
 from trimaran.storage import block
@@ -34,19 +34,18 @@ def read_input(state: State, query: ReadStepInput) -> tuple[ResultPage | Refused
     workflow, step = found
     if query.only_checks or step.source == NO_NODE:
         return ResultPage([]), b""
-    return read_result(state, workflow, step.source, query.start, only_final=False)
+    return read_result(state, workflow, step.source, query.start)
 
 
 def read_result(
-    state: State, workflow: Workflow, root: int, start: int, *, only_final: bool, sender: str = ""
+    state: State, workflow: Workflow, root: int, start: int, sender: str = ""
 ) -> tuple[ResultPage | Refused, bytes]:
     """Read the result of a node that has succeeded. That of a chain or a continued step is its last member's."""
     node_at = cache(partial(read_node, state, workflow))
     number: int | None = max(start, root)
-    # A `start` that the client has made up must reveal nothing outside the result.
     first = find_node(state, workflow, max(start, root)) if start < workflow.size else None
-    if first is None or root not in (each.number for each in _upwards(node_at, first)):
-        number = None
+    if first is None or not _is_in_result(node_at, first, root):
+        number = None  # the client has made up `start`
     items = list[ResultItem]()
     values = list[block.StoredMessage]()
     signals = dict[int, tuple[str, str]]()
@@ -58,8 +57,6 @@ def read_result(
         number = None
         if node.state is NodeState.FAILED:
             items.append(ResultItem(failure=node_at(node.cause)))
-        elif node.state is not NodeState.SUCCEEDED or (only_final and not node.is_final):
-            pass  # only a made-up `start` leads to such a node
         elif node.kind == "group":
             items.append(ResultItem(node.members))
             number = node.number + 1 if node.members else None
@@ -85,11 +82,14 @@ def read_result(
     return ResultPageWithSignals(items, number, signals) if signals else ResultPage(items, number), block.join(values)
 
 
-def _upwards(node_at: Callable[[int], Node], node: Node) -> Iterator[Node]:
-    """Yield a node, and then those that enclose it."""
-    yield node
-    while node.parent != NO_NODE:
-        yield (node := node_at(node.parent))
+def _is_in_result(node_at: Callable[[int], Node], node: Node, root: int) -> bool:
+    """Whether the result of `node` is a part of that of `root`."""
+    while node.number > root:
+        parent = node_at(node.parent)
+        if parent.state is not NodeState.SUCCEEDED or (parent.kind != "group" and parent.last_member != node.number):
+            return False
+        node = parent
+    return node.number == root
 
 
 def _next_member(node_at: Callable[[int], Node], node: Node, root: int) -> int | None:

@@ -76,7 +76,7 @@ def answer(state: State, query: WorkflowQuery) -> tuple[Outcome, bytes]:
         return _list_steps(state, workflow, query), b""
     if workflow.status != "succeeded":
         return Refused(refusals.WORKFLOW_HAS_NO_RESULT), b""
-    return read_result(state, workflow, 0, query.start, only_final=True, sender=query.sender)
+    return read_result(state, workflow, 0, query.start, query.sender)
 
 
 def _describe(state: State, workflow: Workflow, only_name: str) -> WorkflowInfo:

@@ -249,7 +249,7 @@ class Comparison(Shard):
                 job = self.ask(AwaitCompletion(model.queue, int(name.split(".")[1])))
                 assert job.workflow == (name if model.is_uploaded else "")
             if model.status == "succeeded":
-                self.compare_result(ReadWorkflowResult(model.queue, name), model, model.root, model.root.result())
+                self.compare_result(ReadWorkflowResult(model.queue, name), model, model.root)
         for queue, message_id, extras in self.messages():
             query = ReadStepInput(queue, message_id)
             if not _is_step(extras) or extras.key.split("/")[1] not in self.workflows:
@@ -262,13 +262,14 @@ class Comparison(Shard):
             if (source := dict(model.root.sources())[model.nodes[int(number)]]) is None:
                 assert self.read(query) == []
             else:
-                self.compare_result(query, model, source, [each.value for each in source.nodes()])
+                self.compare_result(query, model, source)
 
-    def compare_result(self, query, model, node, readable):
-        """A start that the client has made up must reveal only `readable` values."""
-        assert self.read(query) == node.result()
+    def compare_result(self, query, model, node):
+        """A start that the client has made up must reveal nothing outside the result."""
+        result = node.result()
+        assert self.read(query) == result
         made_up = self.read(replace(query, start=self.random.randint(-1, model.size)))
-        assert all(each in readable for each in made_up if isinstance(each, bytes | tuple))
+        assert made_up == result[len(result) - len(made_up) :]
 
     def compare_steps(self, name, model, info):
         expected = {number: (node.name, state) for number, (node, state) in model.steps().items()}
@@ -405,6 +406,13 @@ class Comparison(Shard):
         else:
             assert outcome.code in (expected or (QUEUE_NOT_FOUND, QUOTA_EXCEEDED, GROUP_REQUIRED))
 
+    def rerun(self, queue):
+        """Let a run that is uploading lose its lease, so that another one can begin."""
+        if self.runs:
+            queue, claim = self.pick(*list(self.runs)[-2:])
+            self.do(Nack(queue, [claim], 0, unseen=self.pick(False, True)))
+            self.lease(queue)
+
     def refusals_of_continuation(self, receipt, name, host, first):
         """Return the possible refusals, if the receipt or the workflow rules a part out."""
         if not self.is_valid(*receipt):
@@ -416,10 +424,11 @@ class Comparison(Shard):
         return {WORKFLOW_NOT_FOUND} if first and not host.incomplete else set()
 
     def signal(self, _queue):
-        waits = [(name, signal) for name, model in self.workflows.items() for signal in model.waits]
+        running = [(name, model) for name, model in self.workflows.items() if not model.is_finished]
+        waits = [(name, node.signal) for name, model in running for node in model.nodes.values() if node.signal]
         if not self.workflows or not self.has_pipelines:
             return
-        name, signal = self.pick((self.pick(*self.workflows), self.pick(*SIGNALS)), *waits[-2:])
+        name, signal = self.pick((self.pick(*self.workflows), self.pick(*SIGNALS)), *waits[-6:])
         model, value, replaces = self.workflows[name], self.pick("1", '"é"'), self.pick(False, False, True)
         old, has_wait = model.signals.get(signal), signal in model.waits
         if "." in name and not model.is_uploaded:
@@ -529,6 +538,7 @@ class Comparison(Shard):
         weights = {self.upload: 8, self.lease: 25, self.settle: 30, self.edit: 8, self.redrive: 4, self.cancel: 3}
         weights |= {self.manage: 2, self.configure: 6, self.restore: 0.5, self.wait: 10, lambda _: self.compare(): 4}
         weights |= {self.send: 4, self.continue_message: 22, self.signal: 8, self.cancel_job: 1, self.raise_level: 0.5}
+        weights |= {self.rerun: 3}
         self.random.choices(list(weights), list(weights.values()))[0](self.pick(*QUEUES))
 
     def finish(self):
