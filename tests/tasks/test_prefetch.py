@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 from tests.waiting import eventually
-from trimaran.tasks import App, worker
+from trimaran.client.prefetcher import Prefetcher
+from trimaran.tasks import App, current_task, worker
 from trimaran.testing import InMemoryCluster
 
 pytestmark = pytest.mark.slow
@@ -35,3 +36,34 @@ async def test_prefetched_tasks_behind_long_ones_are_released(monkeypatch: pytes
         monkeypatch.setattr(worker, "PREFETCH_WINDOW_S", 0)
         await eventually(lambda: stands(5, worker.CONCURRENCY), "they are for other workers")
         assert [each["attempts"] for each in await queue.peek() if each["state"] == "ready"] == [0] * 5
+
+
+@pytest.mark.parametrize("has_other", [True, False])
+async def test_released_job_goes_to_another_worker_if_one_is_idle(has_other: bool) -> None:
+    app = App()
+    runs = []
+
+    @app.task
+    async def hang() -> None:
+        runs.append(current_task().id)
+        await asyncio.Event().wait()
+
+    async with InMemoryCluster(app) as client:
+        queue = client.queue("tasks")
+        await hang.aenqueue()
+        await eventually(lambda: runs, "the job hangs")
+        other = Prefetcher(lambda error: None)
+
+        async def is_idle() -> bool:
+            waiting = (await client.request("GET", "/v1/queues/tasks/waiting"))["waiting"]
+            return any(each["consumer"] == other.name for each in waiting)
+
+        if has_other:
+            await other.add_queue(client.queue("tasks", str))
+            await eventually(is_idle, "the other consumer waits behind the worker")
+        (held,) = await queue.peek()
+        lease = {"last_delivered": held["last_delivered"]}
+        await client.request("POST", "/v1/queues/tasks/messages/1/release", lease)
+        await eventually(lambda: len(runs) + len(other.fetched) == 2, "the job is delivered again")
+        assert (len(other.fetched), (await queue.peek())[0]["attempts"]) == (has_other, 1)
+        await other.close()

@@ -6,6 +6,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from weakref import WeakKeyDictionary
 
 from trimaran.client.base_queue import LEASE_S, BaseQueue
 from trimaran.client.errors import LeaseLost, TrimaranError
@@ -25,6 +26,11 @@ GRACE_MARGIN_S = 0.3
 
 The grace period is the time that the worker has to reconnect before the cluster gives the worker's messages to other
 consumers. The margin is needed because the node may notice the disconnect, and start counting, before the worker does.
+"""
+HAND_BACKS_MAX = 4
+"""How often a consumer hands back a message that an operator has taken from it, before it runs the message again.
+
+Each time uses up one of its waiting receives, until those of all other idle consumers are ahead of them.
 """
 log = logging.getLogger("trimaran")
 
@@ -100,6 +106,10 @@ class Prefetcher:
         """The rank of each queue, by name. A queue is polled only if all queues with a smaller number are empty."""
         self._fetched: dict[str, AsyncMessage[str]] = {}
         self._unsettled: dict[str, AsyncMessage[str]] = {}
+        self._hand_backs: WeakKeyDictionary[AsyncMessage[str], int] = WeakKeyDictionary()
+        """For an unsettled message, how often it has arrived again and was handed back."""
+        self._highest_ids: dict[str, int] = {}
+        """The highest id that has arrived from each queue. A message above it needs no search for an earlier copy."""
         self._completed_s: deque[float] = deque(maxlen=None if growth_max is None else growth_max + 1)
         """The times at which the consumer recently finished a message, oldest first."""
         self._notify = notify
@@ -169,6 +179,7 @@ class Prefetcher:
             self._queues.remove(queue)
             if queue not in self._queues:
                 subscription = self._subscriptions.pop(queue)
+                self._highest_ids.pop(queue.name, None)
                 subscription.set_credit(0)
                 self._lingering.append((queue, subscription))
                 await self._stop_lingering()
@@ -345,11 +356,33 @@ class Prefetcher:
         self._changed.set()
         if self.capacity > 0 and queue in self._queues:
             self._queues.append(self._queues.pop(self._queues.index(queue)))
+            messages = self._hand_back_released(queue, messages)
             self.screen.check(messages)
             self._fetched |= {message.receipt: message for message in messages}
             self._notify(None)
         else:  # Other queues filled the buffer in the meantime, or the limit was lowered.
             queue.client.start_release(messages)
+
+    def _hand_back_released(self, queue: AsyncQueue[str], messages: list[AsyncMessage[str]]) -> list[AsyncMessage[str]]:
+        """Leave the messages that an operator has taken from this consumer to others, and return the rest.
+
+        Such a message arrives with the same attempt as a delivery on which the consumer is still working.
+        """
+        highest_id = self._highest_ids.get(queue.name, 0)
+        ids = {message.id for message in messages}
+        self._highest_ids[queue.name] = max(highest_id, max(ids, default=0))
+        if min(ids, default=0) > highest_id:
+            return messages
+        held = {(each.id, each.attempt): each for each in _of_queue(self._unsettled, queue) if each.is_held}
+        kept = []
+        for message in messages:
+            hung = held.get((message.id, message.attempt))
+            if hung is not None and (count := self._hand_backs.get(hung, 0)) < HAND_BACKS_MAX:
+                self._hand_backs[hung] = count + 1
+                queue.client.start_release([message])
+            else:
+                kept.append(message)
+        return kept
 
     def _on_checked(self) -> None:
         for message in list(self._fetched.values()):
