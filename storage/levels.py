@@ -158,6 +158,8 @@ DEAD_LETTER_RIGHTS_LEVEL = 14
 """A queue's dead-letter setting runs on the rights of the keys that have declared it (`storage.authorities`)."""
 SUCCESSOR_QUOTAS_LEVEL = 14
 """An access key's successor takes over its quota and its usage (`storage.rules.quotas`)."""
+GROUP_LISTINGS_LEVEL = 14
+"""A list of messages can select a group (`storage.queries.browse`)."""
 STATUS_REASONS_LEVEL = 14
 """The type of a dead letter's reason keeps an HTTP status (`storage.queries.reason_types`)."""
 DEFAULT_BACKOFF_LEVEL = 14

@@ -5,6 +5,7 @@ from typing import ClassVar, Literal
 import msgspec
 
 from trimaran.storage.instants import Instant, Since
+from trimaran.storage.levels import GROUP_LISTINGS_LEVEL, LEVEL_MIN
 from trimaran.storage.operations.command import Returns, distinct
 from trimaran.storage.operations.messages import MessageInfo
 from trimaran.storage.operations.settle import Claim
@@ -96,6 +97,12 @@ class BrowseByState(Returns["Browsed"], frozen=True, tag=130):
     """Only messages that have been in their present state since this cluster time."""
     with_bodies: bool = False
     """Return the listed messages as the reply's block, and no excerpts. Lower levels return an empty block."""
+    group: str = ""
+    """Only messages of this group."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return GROUP_LISTINGS_LEVEL if self.group else LEVEL_MIN
 
 
 class SummarizeMessages(Returns["Browsed"], frozen=True, tag=230):

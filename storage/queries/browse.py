@@ -21,7 +21,7 @@ from trimaran.storage.queries.due_segments import DueSegments
 from trimaran.storage.queries.message_summaries import Located, Page, is_nacked, is_retrying
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.queries.task_names import Call
-from trimaran.storage.records import DEAD, Chunk, Queue, Segment
+from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Queue, Segment
 from trimaran.storage.rules.redrive import is_dead_letter
 
 SCAN_COST_MAX = 500
@@ -57,7 +57,7 @@ def _fill(page: Page, state: State, queue: Queue, query: BrowseByState) -> _Plac
         if (cost >= SCAN_COST_MAX or due.is_spent) and resume != start:
             return resume
         cost += len(segments) or 1
-        if chunk is None:
+        if chunk is None or query.group not in ("", (chunk.extras or NO_EXTRAS).group):
             continue
         for segment, position in _selected(state, queue, query, resume[0], chunk_id, segments):
             if len(page.messages) >= query.limit or page.bytes_left <= 0:

@@ -178,3 +178,31 @@ async def test_send_nack_and_extend_take_durations(node: Gateway, trimaran: Trim
     assert (await message())["due"] == timestamp(START_MS + 600_000)
     await trimaran("nack", "jobs", receipt, "--delay=60000ms")
     assert (await message())["due"] == timestamp(START_MS + 60_000)
+
+
+async def test_message_commands_show_the_progress(node: Gateway, trimaran: Trimaran) -> None:
+    await send(node, "jobs", "a", "b")
+    first, _ = await receipts(node, "jobs", 2)
+    extension = {"receipts": [first], "lease_ms": 9000, "notes": {first: "half\x1b way"}}
+    await ask(node, "POST", "/v1/queues/jobs/extend", extension)
+    for command in ("show", "why", "history"):
+        assert "progress: half\\x1b way\n" in (await trimaran("message", command, "jobs", "1"))[1]
+        assert "progress" not in (await trimaran("message", command, "jobs", "2"))[1]
+    await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": [first], "notes": {first: "done"}})
+    assert "note of the ack: done" in (await trimaran("message", "history", "jobs", "1"))[1]
+
+
+async def test_message_group_is_listed_and_deleted_without_the_others(node: Gateway, trimaran: Trimaran) -> None:
+    async def listed(*flags: str) -> list[int]:
+        output = (await trimaran("message", "list", "jobs", "--json", *flags))[1]
+        return [json.loads(line)["message_id"] for line in output.splitlines()]
+
+    for options in ({"group": "acme"}, {}, {"group": "acme & co"}, {"group": "acme", "delay_ms": 9000}):
+        await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "x", **options})
+    assert await listed("--group", "acme") == [1, 4]
+    assert await listed("--group", "acme & co") == [3]
+    assert await listed("--group", "acme", "--state", "scheduled") == [4]
+    assert (await trimaran("message", "delete", "jobs", "--group", "", "--yes"))[0] == 2
+    assert (await ask(node, "POST", "/v1/queues/jobs/delete-matching", {"state": "all", "group": ""})).status == 400
+    assert (await trimaran("message", "delete", "jobs", "--group", "acme", "--yes"))[0] == 0
+    assert await listed() == [2, 3]

@@ -68,6 +68,6 @@ def test_queues_wait_shows_its_progress_in_place_only_in_a_terminal(client, caps
     assert run(["queues", "wait", "rows", "--timeout", "100ms"]) == 7
     output = capsys.readouterr()
     assert not output.out
-    assert "1 left, 0 acked, the queue is paused" in output.err
+    assert "1 left, 0 acked during this wait, the queue is paused" in output.err
     assert ("\r" in output.err) == is_terminal
     assert output.err.count("\n") == (1 if is_terminal else 2)

@@ -7,6 +7,7 @@ import pytest
 
 from tests.api.fake_client import FakeClient, Gateway, gateway
 from tests.api.validated_requests import ask, receipts, send
+from tests.console.visitor import visited
 from tests.storage.counted import Counted
 from tests.storage.harness import at_level
 from trimaran.api.native.messages import browse as route
@@ -169,3 +170,18 @@ async def test_reason_type_selects_the_same_letters_in_groups_listings_and_redri
         await ask(node, "POST", "/v1/queues/dead/redrive", {"filter": {"dead": {"reason_type": ["order # failed"]}}})
         node.client.lead()
         assert await listed(node, "", "dead") == [5, 4, 2]
+
+
+async def test_group_of_a_message_leads_to_its_list_and_limits_a_deletion() -> None:
+    async with visited() as visitor:
+        for group in ("a&b", "other", "a&b"):
+            await ask(visitor.node, "POST", "/v1/queues/jobs/messages", {"body": f"of {group}", "group": group})
+        path = "/queues/jobs?group=a%26b"
+        assert f'href="/console{path}"' in (await visitor.get("/queues/jobs/messages/1")).source
+        page = await visitor.get(path)
+        assert (page.text.count("of a&b"), "of other" in page.text) == (2, False)
+        page = await visitor.send(path, page.form(form="matching") | {"do": "delete-matching"})
+        assert "in the group a&b" in page.text
+        await visitor.send(path, page.form(do="delete-matching-confirmed"))
+        left = (await ask(visitor.node, "GET", "/v1/queues/jobs/messages"))["messages"]
+        assert [each["group"] for each in left] == ["other"]

@@ -2,7 +2,7 @@
 
 import sys
 from codecs import BOM_UTF8
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Annotated, Any, Literal
 from urllib.parse import urlencode
 lazy import tempfile
@@ -23,6 +23,7 @@ from trimaran.cli.message_filters import (
     FILTER_FLAGS,
     AsOf,
     DryRun,
+    Group,
     Source,
     State,
     Task,
@@ -73,6 +74,7 @@ def list_(
     key: Annotated[str | None, Parameter(help="Only messages that were sent with this key.")] = None,
     state: State = None,
     task: Task = None,
+    group: Group = None,
     source: Source = None,
     after: Annotated[int, Parameter(validator=validators.Number(gte=0), help="Only ids above this one.")] = 0,
     max_: Max = None,
@@ -92,7 +94,7 @@ def list_(
 
     With --json, the command prints one line for each message.
     """
-    filters = read_filters(state=state, task=task, source=source)
+    filters = read_filters(state=state, task=task, group=group, source=source)
     if filters and (after or key is not None):
         raise UsageError(f"--key and --after cannot be combined with {FILTER_FLAGS}")
     if format_ and json:
@@ -156,14 +158,26 @@ def _list_matching(client: Client, queue: str, filters: dict[str, str], page_siz
 @message.command
 @runner
 def show(client: Client, queue: Queue, message_id: Id, /) -> Result:
-    """Show one message, in any state.
+    """Show one message, in any state, with the progress that its consumer has reported.
 
     ```
     trimaran message show orders 7
     ```
     """
     response = client.request("GET", _path(queue, message_id), returns=ListedOut)
-    return Result(response, lambda: _show(response))
+    progress = _progress(client, queue, message_id)
+    return Result(response, lambda: _show(response, progress))
+
+
+def _progress(client: Client, queue: str, message_id: int) -> list[str]:
+    """Describe the note of a message. There is no line if it has none, or if the key may not read it."""
+    try:
+        path = f"{path_of('queue', queue, 'await')}?message_id={message_id}"
+        found = client.request("GET", path, returns=CompletionOut)
+    except Refused:
+        return []
+    is_acked = "fate" in found and found["fate"]["event"] == "acked"
+    return [f"{'note of the ack' if is_acked else 'progress'}: {printable(found['note'])}"] if "note" in found else []
 
 
 @message.command(name="set")
@@ -212,12 +226,13 @@ def delete(
     *,
     state: State = None,
     task: Task = None,
+    group: Group = None,
     source: Source = None,
     dry_run: DryRun = False,
     as_of: AsOf = None,
     yes: Yes = False,
 ) -> Result:
-    """Delete one message, or all messages that match --task, --state or --source.
+    """Delete one message, or all messages that match --task, --group, --state or --source.
 
     A message can be deleted in any state. If the message is leased, its consumer can no longer ack it.
 
@@ -226,7 +241,7 @@ def delete(
     trimaran message delete orders --task shop.remind --state scheduled
     ```
     """
-    filters = read_filters(state=state, task=task, source=source)
+    filters = read_filters(state=state, task=task, group=group, source=source)
     check_selection(message_id, filters, dry_run=dry_run, as_of=as_of)
     if message_id is None:
         return change_matching(connect(), queue, "delete", filters, dry_run=dry_run, yes=yes, as_of=as_of)
@@ -245,12 +260,13 @@ def retry(
     *,
     state: State = None,
     task: Task = None,
+    group: Group = None,
     source: Source = None,
     dry_run: DryRun = False,
     as_of: AsOf = None,
     yes: Yes = False,
 ) -> Result:
-    """Retry one message now, or all messages that match --task, --state or --source.
+    """Retry one message now, or all messages that match --task, --group, --state or --source.
 
     A message that is waiting for its next attempt is delivered now. A dead letter returns to the queue that it came
     from, and its count of attempts is reset. For a dead letter, QUEUE is the queue that currently holds the message.
@@ -262,7 +278,7 @@ def retry(
     trimaran message retry orders --task shop.charge_card
     ```
     """
-    filters = read_filters(state=state, task=task, source=source)
+    filters = read_filters(state=state, task=task, group=group, source=source)
     check_selection(message_id, filters, dry_run=dry_run, as_of=as_of)
     client = connect()
     if message_id is None:
@@ -298,7 +314,7 @@ def release(client: Client, queue: Queue, message_id: Id, /) -> Result:
     lease = {"last_delivered": found.get("last_delivered", found["timestamp"])}
     client.request("POST", _path(queue, message_id, "release"), lease)
     done = {"queue": queue, "message_id": message_id, "released": True}
-    advice = "Restart its former holder, which may receive it again"
+    advice = "Restart its former holder, which may still run it"
     return Result(done, f"message {message_id} of {printable(queue)} is released. {advice}")
 
 
@@ -358,16 +374,19 @@ def history(client: Client, queue: Queue, message_id: Id, /) -> Result:
     ```
     """
     response = client.request("GET", _path(queue, message_id, "history"), returns=HistoryOut)
-    return Result(response, lambda: _print_history(response))
+    progress = _progress(client, queue, message_id)
+    return Result(response, lambda: _print_history(response, progress))
 
 
-def _print_history(response: HistoryOut) -> None:
+def _print_history(response: HistoryOut, progress: list[str]) -> None:
     print_line(f"{response['timestamp']}  sent")
     if response["forgotten"]:
         print_line(f"{counted(response['forgotten'], 'older event was', 'older events were')} discarded")
     for event in response["events"]:
         more = (f"{name} {printable(event[name])}" for name in ("consumer", "queue", "reason") if name in event)
         print_line(f"{event['timestamp']}  {', '.join([event['event'].replace('_', ' '), *more])}")
+    for line in progress:
+        print_line(line)
     if "webhook_id" in response:
         print_line(f"webhook id: {response['webhook_id']}")
     if failed := response.get("failed_response"):
@@ -394,10 +413,11 @@ def why(client: Client, queue: Queue, message_id: Id, /) -> Result:
     ```
     """
     response = client.request("GET", _path(queue, message_id, "why"), returns=ReasonsOut)
-    return Result(response, lambda: _print_reasons(message_id, response))
+    progress = _progress(client, queue, message_id)
+    return Result(response, lambda: _print_reasons(message_id, response, progress))
 
 
-def _print_reasons(message_id: int, response: ReasonsOut) -> None:
+def _print_reasons(message_id: int, response: ReasonsOut, progress: list[str]) -> None:
     print_line(f"message {message_id} is {response['state']}")
     for reason in response["reasons"]:
         until = f", until {reason['until']}" if "until" in reason else ""
@@ -405,19 +425,23 @@ def _print_reasons(message_id: int, response: ReasonsOut) -> None:
         print_line(f"  {reason['code'].replace('_', ' ')}{until}{detail}")
     if not response["reasons"]:
         print_line("  nothing blocks it: it is waiting for its turn")
+    for line in progress:
+        print_line(f"  {line}")
 
 
 def _path(queue: str, message_id: int, *rest: str) -> str:
     return path_of("queue", queue, "messages", str(message_id), *rest)
 
 
-def _show(result: ListedOut, *, with_body: bool = True) -> None:
+def _show(result: ListedOut, progress: Sequence[str] = (), *, with_body: bool = True) -> None:
     due = f" until {result['due']}" if result["due"] else ""
     consumer = f" by {printable(result['consumer'])}" if result["state"] == "leased" and "consumer" in result else ""
     state = f"{result['state']}{consumer}{due}{', retrying' if 'retrying' in result else ''}"
     attempts = counted(result["attempts"], "attempt")
     line = f"message {result['message_id']}, {state}, {attempts}, sent {result['timestamp']}"
     print_line(f"{describe_call(result)}\n  {line}" if "task" in result else line)
+    for line in progress:
+        print_line(f"  {line}")
     if "last_error" in result:
         print_line(f"  last error: {printable(result['last_error'])}")
     show_message(result, with_body=with_body)

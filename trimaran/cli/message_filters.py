@@ -19,10 +19,11 @@ State = Annotated[
     Parameter(help="Only this state. A delayed message is retrying after a failure, and otherwise scheduled."),
 ]
 Task = Annotated[str | None, Parameter(help="Only messages of the task with this name.")]
+Group = Annotated[str | None, Parameter(help="Only messages of this group, such as a tenant.")]
 Source = Annotated[str | None, Parameter(help="Only dead letters from this queue.")]
 DryRun = Annotated[bool, Parameter(help="Count the selected messages, and change nothing.")]
 AsOf = Annotated[str | None, Parameter(help="Only messages that matched at the dry run which printed this value.")]
-FILTER_FLAGS = "--task, --state or --source"
+FILTER_FLAGS = "--task, --group, --state or --source"
 _PARTICIPLES = {"retry": "retried", "delete": "deleted"}
 
 

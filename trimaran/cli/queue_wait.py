@@ -77,7 +77,7 @@ class _Display:
         self._printed: QueueProgress | None = None
 
     def show(self, progress: QueueProgress) -> None:
-        parts = [f"{progress.unfinished:,} left", f"{progress.acked:,} acked"]
+        parts = [f"{progress.unfinished:,} left", f"{progress.acked:,} acked during this wait"]
         if progress.seconds_left is not None:
             parts.append(f"about {timedelta(seconds=round(progress.seconds_left))} to go")
         if progress.waiting_for:

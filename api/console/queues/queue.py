@@ -32,8 +32,8 @@ from trimaran.storage.rights import Right
 PAGE = 50
 """The number of messages on a page. Their bodies are read to render it."""
 SEARCH_S = 4.0
-"""When the list of messages is filtered by task, one request searches the queue for at most this many seconds."""
-_FILTERS = ("state", "order", "reason_type", "source", "key")
+"""When the list of messages is filtered by task or group, one request searches the queue for at most this long."""
+_FILTERS = ("state", "order", "reason_type", "source", "group", "key")
 _STATE_TABS = ("all", "ready", "leased", "delayed", "retrying", "scheduled", "dead")
 
 
@@ -51,7 +51,7 @@ async def show(visit: Visit) -> web.Response:
     # For these two filters, an empty value is meaningful: it selects the messages without a reason or without a task.
     filters |= {each: params[each] for each in ("reason_type", "task") if each in params}
     messages, next_page = await _messages(visit, filters, is_dead_letter_queue=summary["is_dead_letter_queue"])
-    is_filtered = filters.get("state", "all") != "all" or "task" in filters or "reason_type" in filters
+    is_filtered = filters.get("state", "all") != "all" or bool(filters.keys() & {"task", "reason_type", "group"})
 
     def query(**changed: object) -> str:
         return urlencode({key: value for key, value in (filters | changed).items() if value is not None})
@@ -100,7 +100,8 @@ async def _messages(
     deadline_s = time.monotonic() + SEARCH_S
     page = await visit.browse(name, **filters, limit=PAGE, cursor=params.get("cursor") or "0-0")
     summaries = page["messages"]
-    while "task" in filters and page["cursor"] and len(summaries) < PAGE and time.monotonic() < deadline_s:
+    is_sparse = "task" in filters or "group" in filters
+    while is_sparse and page["cursor"] and len(summaries) < PAGE and time.monotonic() < deadline_s:
         page = await visit.browse(name, **filters, limit=PAGE - len(summaries), cursor=page["cursor"])
         summaries += page["messages"]
     return summaries, {"cursor": page["cursor"]} if page["cursor"] else {}

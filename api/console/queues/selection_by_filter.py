@@ -23,7 +23,7 @@ WORK_S = 15.0
 progress so far, with a button to continue. The value is well below the 30 s after which proxies commonly time out.
 """
 COUNT_S = 5.0
-_FILTERS = ("state", "task", "reason_type", "source")
+_FILTERS = ("state", "task", "group", "reason_type", "source")
 
 
 @dataclass

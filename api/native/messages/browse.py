@@ -25,7 +25,7 @@ from trimaran.api.openapi.examples import Example
 from trimaran.api.openapi.route import Section
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import StoredMessage, messages_in
-from trimaran.storage.limits import REASON_BYTES_MAX
+from trimaran.storage.limits import GROUP_BYTES_MAX, REASON_BYTES_MAX
 from trimaran.storage.operations.search import BrowseByState, MessageSummary, TaskSummary
 from trimaran.storage.rights import Right
 
@@ -85,17 +85,26 @@ class BrowseOut(msgspec.Struct):
 
 
 def selecting_query(
-    name: str, state: str, task: str | None, reason_type: str | None, source: str, *, dead_only: bool
+    name: str, state: str, task: str | None, reason_type: str | None, source: str, group: str | None, *, dead_only: bool
 ) -> BrowseByState:
     """Build the query that searches a queue for the messages which match the filters. Raises `Problem`."""
     check_text(reason_type or "", REASON_BYTES_MAX, "reason_type", empty=True)
     check_text(task or "", REASON_BYTES_MAX, "task", empty=True)
+    if group is not None:
+        check_text(group, GROUP_BYTES_MAX, "group")
     if source:
         check_existing_name(source, "source")
     is_retrying = _IS_RETRYING_BY_FILTER.get(state)
     stored: Any = "delayed" if is_retrying is not None else "" if state == "all" else state
     return BrowseByState(
-        name, stored, reason_type=reason_type, source=source, task=task, dead_only=dead_only, is_retrying=is_retrying
+        name,
+        stored,
+        reason_type=reason_type,
+        source=source,
+        task=task,
+        dead_only=dead_only,
+        is_retrying=is_retrying,
+        group=group or "",
     )
 
 
@@ -130,6 +139,7 @@ async def browse_messages(
     reason_type: Annotated[str, describe("Only dead letters with this type of reason.")] | None = None,
     source: Annotated[str, describe("Only dead letters from this queue.")] = "",
     task: Annotated[str, describe("Only messages of this task; if empty, of no task.")] | None = None,
+    group: Annotated[str, describe("Only messages of this group.", minLength=1)] | None = None,
     dead_only: Annotated[bool, describe("With `task`: only its dead letters.")] = False,
     full: Annotated[bool, describe("Add each whole message.")] = False,
     cursor: Annotated[str, describe("The cursor of the previous page.", pattern=_CURSOR)] = "0-0",
@@ -140,7 +150,9 @@ async def browse_messages(
     if dead_only and task is None:
         raise invalid("dead_only", "is only valid with task", "Name a task, or omit it.")
     scans_all = await selects_moved_dead_letters(call, queue, state)
-    wanted = selecting_query(queue, "all" if scans_all else state, task, reason_type, source, dead_only=dead_only)
+    wanted = selecting_query(
+        queue, "all" if scans_all else state, task, reason_type, source, group, dead_only=dead_only
+    )
     wanted = msgspec.structs.replace(
         wanted, oldest_first=order == "oldest", after_ms=after_ms, after_id=after_id, limit=limit, with_bodies=full
     )

@@ -71,6 +71,7 @@ class MatchingIn(RequestBody):
     ] = None
     reason_type: Annotated[str | None, describe("Only dead letters with this type of reason.")] = None
     source: Annotated[str, describe("Only dead letters from this queue.")] = ""
+    group: Annotated[str, describe("Only messages of this group.", minLength=1)] | None = None
     dry_run: Annotated[bool, describe("Count the messages, and change nothing.")] = False
     as_of: AsOfIn | None = None
     last_id: (
@@ -167,10 +168,12 @@ class _Selection:
         self._state = _state(params)
         self._scans_all = scans_all
         scanned = "all" if scans_all else self._state
-        self._query = selecting_query(queue, scanned, params.task, params.reason_type, params.source, dead_only=False)
+        self._query = selecting_query(
+            queue, scanned, params.task, params.reason_type, params.source, params.group, dead_only=False
+        )
         selects_dead_letters = params.reason_type is not None or bool(params.source)
         # An empty task is usually an unset variable. It would select every message that is no job.
-        self.is_explicit = params.state is not UNSET or bool(params.task) or selects_dead_letters
+        self.is_explicit = params.state is not UNSET or bool(params.task or params.group) or selects_dead_letters
         self.depends_on_state = action == "retry" or self._state != "all" or selects_dead_letters
         """Whether a message can begin to match after it has arrived."""
 
@@ -220,7 +223,7 @@ async def _start(call: Call, params: MatchingIn, selection: _Selection) -> _Posi
         boundary = boundary or await read_boundary(call, selection.queue)
     else:
         if not selection.is_explicit:
-            remedy = 'Give state, task, reason_type or source in the body. {"state": "all"} selects every message.'
+            remedy = 'Give state, task, group, reason_type or source in the body. {"state": "all"} selects all.'
             raise invalid("$", "the request selects no messages", remedy)
         is_unbounded = selection.action == "delete" and selection.depends_on_state and not (boundary or cursor_ms)
         if is_unbounded and params.last_id:
@@ -265,7 +268,8 @@ def _read_cursor(text: str | None) -> tuple[int, int, int]:
 
 
 def _audit(call: Call, params: MatchingIn, count: int) -> None:
-    values = {"state": _state(params), "task": params.task, "source": params.source, "messages": str(count)}
+    values = {"state": _state(params), "task": params.task, "group": params.group, "source": params.source}
+    values["messages"] = str(count)
     add_details(call.request, *(Detail(name, new=value) for name, value in values.items() if value))
 
 
