@@ -242,6 +242,12 @@ CASES = {
         ONE_MESSAGE,
         start_failing,
     ),
+    "send a signal": Case(
+        WORKFLOW,
+        [("Send the signal", {"signal": "approval", "value": "true"})],
+        [Change("POST", f"{WORKFLOW}/signals/approval", {"value": False}, "signals", WORKFLOW)],
+        prepare=start_failing,
+    ),
     "cancel a workflow": Case(WORKFLOW, ["Cancel this workflow"], "a workflow cannot be edited", prepare=start_failing),
     "redrive": Case(REDRIVE, ["Redrive all"], [RETRIED], another_dies),
     "redrive in place": Case(

@@ -8,11 +8,15 @@ from urllib.parse import urlencode
 
 import pytest
 
+from tests.api.fake_client import FakeClient, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, send
 from tests.console.test_paging import pages_from
 from tests.console.test_workflows import STEP
 from tests.console.visitor import Visitor, visited
+from tests.storage.harness import at_level
+from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import PIPELINES_LEVEL
 
 ADMIN, OTHER = "TRIADMINADMINADMIN01", "TRIOTHEROTHEROTHER01"
 PAGES = ("/queues", "/schedules", "/topics", "/consumers", "/access")
@@ -49,7 +53,8 @@ async def fill(node, chance):
         schedule: f"/schedules?name={schedule}",
         subscription: f"/topics/{topic}?name={subscription}",
         worker: f"/consumers?worker={worker}",
-        **dict.fromkeys((workflow, title), f"{here}/workflows/{workflow}"),
+        workflow: f"{queue} / Workflows / {workflow}",
+        title: f"{here}/workflows/{workflow}",
         **dict.fromkeys((task, customer, colour, "count=2001", f'{task}(customer="{customer}", count=2001)'), message),
         f"colour={colour}": message,
     }
@@ -116,3 +121,12 @@ async def test_search_for_a_number_lists_the_id_and_offers_the_content():
         await send(visitor.node, "jobs", "x", "order 1")
         pages = await pages_from(visitor, "/search", "?text=1")
     assert ["jobs / 1" in pages[0].text, "order 1" in pages[-1].text] == [True, True]
+
+
+async def test_search_works_before_the_upgrade_that_finds_workflows_by_id():
+    async with gateway(FakeClient(store=at_level(MemoryStore(), PIPELINES_LEVEL - 1))) as node:
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        await ask(node, "POST", "/v1/queues/jobs/workflows/w7", {"nodes": [STEP]})
+        assert (await ask(node, "GET", "/v1/search?text=job"))["queues"] == ["jobs"]
+        assert "/queues/jobs/workflows/w7" in (page := await search(Visitor(node), "w7")).source + page.url
+        assert (await ask(node, "GET", "/v1/queues/jobs/browse?group=a"))["type"].endswith("upgrade-not-finished")

@@ -8,7 +8,8 @@ import pytest
 
 from tests.api.fake_client import Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
-from tests.api.validated_requests import ask, receipts
+from tests.api.test_pipelines import call, run_timers, wait
+from tests.api.validated_requests import ask, receipts, send
 from tests.console.test_pages import HOSTILE
 from tests.console.visitor import Page, Visitor, links, visited
 from trimaran.cli.main import run
@@ -140,7 +141,7 @@ async def test_workflow_steps_are_paged_alike_in_the_console_and_the_command(mon
     async with visited() as visitor:
         await start_failing(visitor.node, text="get")
         page = await visitor.get(HERE)
-        assert "2 get succeeded fetch / 1 3 get dead fetch-dead / 1 Next" in page.text
+        assert "2 get succeeded fetch / 1 3 get get dead fetch-dead / 1 Next" in page.text
         assert ("/queues/fetch/messages/1" in links(page), "?start=4" in page.source) == (True, True)
         assert (
             "fetch-dead / 2 5 unnamed step waiting images ← First page Properties"
@@ -208,3 +209,76 @@ async def test_workflow_steps_need_all_its_queues_and_hide_other_places() -> Non
         assert (await ask(node, "GET", f"/v1{HERE}/steps", Authorization=basic(narrow, "secret"))).status == 403
         steps = (await ask(node, "GET", f"/v1{HERE}/steps", Authorization=basic(wide, "secret")))["steps"]
         assert [each.get("queue") for each in steps] == ["fetch", None, None, "images"]
+
+
+async def start_document(node: Gateway, **headers: str) -> None:
+    """Start `inv-7` of `jobs`, whose first step continues as a running, a retrying and a ready step in `pages`."""
+    split = call("split", document="<b>.pdf")
+    nodes = [{"group": 4}, {"chain": 2}, split, call("merge"), wait(delay_ms=7 * 86_400_000)]
+    assert (await ask(node, "POST", "/v1/queues/jobs/workflows/inv-7", {"nodes": nodes}, **headers)).status == 200
+    run_timers(node)
+    (receipt,) = await receipts(node, "jobs")
+    reads = [{"group": 3}, *(call("read", "pages", page=page) for page in range(3))]
+    await ask(node, "POST", "/v1/queues/jobs/continue", {"receipt": receipt, "nodes": reads})
+    run_timers(node)
+    running, failing = await receipts(node, "pages", 2)
+    note = {"receipts": [running], "lease_ms": 60_000, "notes": {running: "line 40"}}
+    await ask(node, "POST", "/v1/queues/pages/extend", note)
+    await ask(node, "POST", "/v1/queues/pages/nack", {"receipts": [failing], "reason": "HTTP 429", "delay_ms": 60_000})
+
+
+async def test_workflow_page_shows_what_each_step_does_and_a_continuation_in_its_place(monkeypatch) -> None:
+    async with visited() as visitor:
+        await ask(visitor.node, "PUT", "/v1/queues/pages", {})
+        await start_document(visitor.node)
+        page = await visitor.get("/search?text=inv-7")
+        assert [(node, enclosing) for node, enclosing, _ in outline(page)] == [
+            *[(0, ""), (1, "g"), (2, "gc"), (5, "gcc")],
+            *[(6, "gccg"), (7, "gccg"), (8, "gccg"), (3, "gc"), (4, "g")],
+        ]
+        for text in (
+            'split document="<b>.pdf" continued',
+            "read page=0 Progress: line 40 running",
+            "HTTP 429 retrying",
+            "read page=2 ready",
+            "Waits for the signal approval until 2023-11-21",
+            "read 0 of 3 succeeded, 3 enqueued",
+        ):
+            assert text in page.text
+        assert 'document="<b>.pdf"' in (await visitor.get("/queues/jobs/workflows")).text
+        assert "It waits for the signal approval" in (await visitor.get("/queues/jobs/messages/2")).text
+        monkeypatch.setattr("trimaran.storage.queries.workflows.LIST_MAX", 4)
+        assert 'href="?start=5#node-5"' in (await visitor.get("/queues/jobs/workflows/inv-7")).source
+        assert "the continuation of a step" in (await visitor.get("/queues/jobs/workflows/inv-7?start=6")).text
+
+
+async def test_workflow_page_sends_a_signal_and_says_what_became_of_it() -> None:
+    async with visited() as visitor:
+        path = "/queues/jobs/workflows/w"
+        await start(visitor.node, "w", {"chain": 2}, wait(), STEP)
+        assert (await visitor.get(path)).form(do="signal")["signal"] == "approval"
+
+        async def sent(name: str, value: str, **more: str) -> Page:
+            form = (await visitor.get(path)).form(do="signal")
+            return await visitor.send(path, form | {"signal": name, "value": value, **more})
+
+        for name, value, field in (("approval", "yes", "value"), ("approval", "NaN", "value"), ("a/b", "1", "signal")):
+            page = await sent(name, value)
+            assert (page.status, page.invalid) == (400, [field])
+        assert "only kept" in (await sent("aproval", "1")).text
+        assert "Signal delivered" in (await sent("approval", '"yes"')).text
+        assert "nothing has changed" in (await sent("approval", '"yes"')).text
+        assert (await sent("approval", "null")).status == 409
+        assert "Signal delivered" in (await sent("approval", "null", replace="yes")).text
+        assert (await ask(visitor.node, "GET", "/v1/queues/jobs/messages/2/input"))["items"][0]["result"] == "null"
+
+
+async def test_page_of_a_job_that_has_continued_leads_to_its_workflow() -> None:
+    async with visited() as visitor:
+        await send(visitor.node, "jobs", "split")
+        (receipt,) = await receipts(visitor.node, "jobs")
+        await ask(visitor.node, "POST", "/v1/queues/jobs/continue", {"receipt": receipt, "nodes": [{"group": 1}, STEP]})
+        for later_ms in (0, 30 * 86_400_000):
+            run_timers(visitor.node, later_ms)
+            assert "/queues/jobs/workflows/jobs.1" in links(await visitor.get("/queues/jobs/messages/1"))
+        assert "1 of 2 steps succeeded" in (await visitor.get("/search?text=jobs.1")).text

@@ -1,4 +1,4 @@
-"""`trimaran find`: searches for queues, messages, producers and consumers."""
+"""`trimaran find`: searches for queues, messages, workflows, producers and consumers."""
 
 from collections.abc import Iterator
 from typing import Annotated
@@ -13,6 +13,7 @@ from trimaran.cli.terminal.messages import describe_call
 from trimaran.cli.terminal.output import TSV, Exit, UsageError, print_line, print_table, printable
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.streams import has_reader
+from trimaran.cli.workflows import print_workflows
 
 _RESULTS_MAX = 100
 """A search in all queues returns at most this many results of each kind."""
@@ -23,7 +24,10 @@ _CONTENT_COLUMNS = ["message_id", "state", "excerpt"]
 def find(
     client: Client,
     text: Annotated[
-        str, Parameter(help="A message's id, key or webhook id, QUEUE/ID, a consumer, or part of a queue's name.")
+        str,
+        Parameter(
+            help="A message's id, key or webhook id, QUEUE/ID, a workflow's id, a consumer, or part of a queue's name."
+        ),
     ],
     /,
     *,
@@ -32,7 +36,7 @@ def find(
     max_: Max = None,
     json: bool,
 ) -> Result | Exit:
-    """Search all queues for a message, a queue, a producer or a consumer.
+    """Search all queues for a message, a workflow, a queue, a producer or a consumer.
 
     ```
     trimaran find order-7
@@ -57,6 +61,8 @@ def find(
 def _print_matches(found: SearchOut) -> None:
     if found["messages"]:
         _print_messages(found["messages"], ["queue", "message_id", "state", "by", "timestamp"])
+    if "workflows" in found:
+        print_workflows(found["workflows"])
     for kind in ("queues", "producers", "consumers"):
         if found[kind]:
             print_line(f"{kind}: {', '.join(map(printable, found[kind]))}")

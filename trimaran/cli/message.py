@@ -3,6 +3,7 @@
 import sys
 from codecs import BOM_UTF8
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Annotated, Any, Literal
 from urllib.parse import urlencode
 lazy import tempfile
@@ -33,12 +34,13 @@ from trimaran.cli.message_filters import (
 )
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.listing import Max, up_to
-from trimaran.cli.terminal.messages import describe_call, read_attributes, show_message
+from trimaran.cli.terminal.messages import describe_call, describe_reason, read_attributes, show_message
 from trimaran.cli.terminal.options import Duration
-from trimaran.cli.terminal.output import Exit, UsageError, print_json, print_line, printable
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_json, print_line, printable
 from trimaran.cli.terminal.prompt import Yes
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.streams import has_reader
+from trimaran.common.advice import with_name_as_argument
 from trimaran.storage.base.wording import counted
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 lazy from trimaran.cli.load.exported_table import write_table
@@ -164,20 +166,34 @@ def show(client: Client, queue: Queue, message_id: Id, /) -> Result:
     trimaran message show orders 7
     ```
     """
-    response = client.request("GET", _path(queue, message_id), returns=ListedOut)
-    progress = _progress(client, queue, message_id)
+    response, progress = _inspect(client, queue, message_id, ListedOut)
     return Result(response, lambda: _show(response, progress))
 
 
-def _progress(client: Client, queue: str, message_id: int) -> list[str]:
-    """Describe the note of a message. There is no line if it has none, or if the key may not read it."""
-    try:
+def _inspect[R](client: Client, queue: str, message_id: int, returns: type[R], *route: str) -> tuple[R, list[str]]:
+    """Get a message or one of its routes, and the lines about its progress. Raises `CommandError`."""
+    found = None
+    with suppress(Refused):  # the request below reports the cause, unless only the note is hidden from this key
         path = f"{path_of('queue', queue, 'await')}?message_id={message_id}"
         found = client.request("GET", path, returns=CompletionOut)
-    except Refused:
-        return []
-    is_acked = "fate" in found and found["fate"]["event"] == "acked"
-    return [f"{'note of the ack' if is_acked else 'progress'}: {printable(found['note'])}"] if "note" in found else []
+    try:
+        response = client.request("GET", _path(queue, message_id, *route), returns=returns)
+    except Refused as refused:
+        if found and "workflow" in found and refused.slug == "message-not-found":
+            raise CommandError(f"message {message_id} has left {queue}, and {_continuation(queue, found)}") from None
+        raise
+    lines = []
+    if found and "note" in found:
+        is_acked = "fate" in found and found["fate"]["event"] == "acked"
+        lines.append(f"{'note of the ack' if is_acked else 'progress'}: {printable(found['note'])}")
+    if found and "workflow" in found:
+        lines.append(f"it {_continuation(queue, found)}")
+    return response, lines
+
+
+def _continuation(queue: str, found: CompletionOut) -> str:
+    workflow = f"{found['workflow']}:{queue}"
+    return with_name_as_argument(f"has continued as a workflow: trimaran workflows show {workflow}", workflow)
 
 
 @message.command(name="set")
@@ -352,16 +368,20 @@ def await_(
         has_ended = result["state"] in ("gone", "dead")
         if has_ended or left_ms <= 0:
             break
-    return Result(result, lambda: _print_completion(result), code=Exit.DONE if has_ended else Exit.NOTHING_RECEIVED)
+    return Result(
+        result, lambda: _print_completion(queue, result), code=Exit.DONE if has_ended else Exit.NOTHING_RECEIVED
+    )
 
 
-def _print_completion(result: CompletionOut) -> None:
+def _print_completion(queue: str, result: CompletionOut) -> None:
     final = result.get("fate") or FinalStateOut(event=result["state"])
     reason = result.get("reason") or final.get("reason", "")
     why = f": {printable(reason)}" if reason else ""
     print_line(f"message {result['message_id']} is {final['event']}{why}")
     if "note" in result:
         print_line(f"  {printable(result['note'])}")
+    if "workflow" in result:
+        print_line(f"  it {_continuation(queue, result)}")
 
 
 @message.command
@@ -373,8 +393,7 @@ def history(client: Client, queue: Queue, message_id: Id, /) -> Result:
     trimaran message history orders 7
     ```
     """
-    response = client.request("GET", _path(queue, message_id, "history"), returns=HistoryOut)
-    progress = _progress(client, queue, message_id)
+    response, progress = _inspect(client, queue, message_id, HistoryOut, "history")
     return Result(response, lambda: _print_history(response, progress))
 
 
@@ -412,17 +431,14 @@ def why(client: Client, queue: Queue, message_id: Id, /) -> Result:
     trimaran message why orders 7
     ```
     """
-    response = client.request("GET", _path(queue, message_id, "why"), returns=ReasonsOut)
-    progress = _progress(client, queue, message_id)
+    response, progress = _inspect(client, queue, message_id, ReasonsOut, "why")
     return Result(response, lambda: _print_reasons(message_id, response, progress))
 
 
 def _print_reasons(message_id: int, response: ReasonsOut, progress: list[str]) -> None:
     print_line(f"message {message_id} is {response['state']}")
     for reason in response["reasons"]:
-        until = f", until {reason['until']}" if "until" in reason else ""
-        detail = f": {printable(reason['detail'])}" if "detail" in reason else ""
-        print_line(f"  {reason['code'].replace('_', ' ')}{until}{detail}")
+        print_line(f"  {describe_reason(reason)}")
     if not response["reasons"]:
         print_line("  nothing blocks it: it is waiting for its turn")
     for line in progress:

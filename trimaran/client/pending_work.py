@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
-from trimaran.client.errors import NotFound
+from trimaran.client.errors import AccessDenied, NotFound
 from trimaran.client.nodes import Nodes
 
 CONCURRENT_QUEUES_MAX = 16
@@ -16,6 +16,15 @@ async def read_queue(nodes: Nodes, queue: str, resource: str = "") -> dict[str, 
     """Get a queue, or a resource below it. The leader answers, so the response is current."""
     document: dict[str, Any] = (await nodes.request("GET", f"/v1/queues/{quote(queue, safe='')}{resource}")).document
     return document
+
+
+async def describe_signals(nodes: Nodes, queue: str, workflow: str) -> str:
+    """Say for which signals a workflow waits, or return "" if it waits for none or cannot be read."""
+    with suppress(NotFound, AccessDenied):
+        signals = (await read_queue(nodes, queue, f"/workflows/{workflow}")).get("signals", ())
+        if names := [each["name"] for each in signals if each["state"] == "waiting"]:
+            return f"workflow {workflow}:{queue} waits for the signal {' and '.join(names)}"
+    return ""
 
 
 class PendingWork:
@@ -90,7 +99,8 @@ class PendingWork:
                     return "a workflow is running that the access key may not see"
                 for workflow in page["workflows"]:
                     if await self._has_pending_step(owner, workflow):
-                        return f"workflow {workflow['workflow']}:{owner} has steps to come"
+                        wait = await describe_signals(self._nodes, owner, workflow["workflow"])
+                        return wait or f"workflow {workflow['workflow']}:{owner} has steps to come"
                 start = f"&start={page['next']}" if "next" in page else None
         return ""
 

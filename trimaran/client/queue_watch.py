@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import re
 from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass
@@ -11,7 +12,7 @@ from trimaran.client.errors import AccessDenied, Conflict, NotFound, TooManyRequ
 from trimaran.client.leases import now_s
 from trimaran.client.nodes import Nodes
 from trimaran.client.options import Duration, milliseconds
-from trimaran.client.pending_work import PendingWork, read_queue
+from trimaran.client.pending_work import PendingWork, describe_signals, read_queue
 from trimaran.common.balances import LOSS_CAUSES, lost
 
 FIRST_PAUSE_S = 0.02
@@ -23,6 +24,7 @@ OUTAGE_S = 300.0
 RATE_WINDOW_S = 30.0
 IDLE_S = 3.0
 """How long ready messages must go undelivered before the consumers are checked."""
+_STEP_KEY = re.compile(r"workflow/([\w-]{1,64}|[\w-]{1,80}(?:\.fifo)?\.\d{1,19})/\d+", re.ASCII)
 _STATE = ("created", "last_id", "ready", "leased", "delayed", "dead", "counts")
 
 
@@ -192,10 +194,18 @@ class QueueWatch:
                 return "no consumer is asking for messages"
             if info["delayed"]:
                 soonest = (await read_queue(self._nodes, self._queue, "/browse?state=delayed&limit=1"))["messages"]
-                return f"the next delayed message is due at {soonest[0]['due']}" if soonest else ""
+                return await self._describe_delay(soonest[0]) if soonest else ""
         except AccessDenied:
-            return "no message is being delivered"
+            return (
+                "no message is being delivered" if info["ready"] else "all messages are delayed, or wait for a signal"
+            )
         return "a limit or a filter keeps the messages from the consumers"
+
+    async def _describe_delay(self, message: dict[str, Any]) -> str:
+        step = _STEP_KEY.fullmatch(message.get("key", ""))
+        signals = step and await describe_signals(self._nodes, self._queue, step[1])
+        due = f"the next delayed message is due at {message['due']}"
+        return f"{signals}, and {due}" if signals else due
 
     async def _count_letters(self, holder: str) -> int:
         """Count this queue's messages in its dead-letter queue, which other queues may use too."""

@@ -45,9 +45,12 @@ async def show(visit: Visit) -> web.Response:
     topics, has_more_topics = await _topic_names(visit, text)
     schedules = await _schedule_names(visit, text)
     exact = [kind for kind, names in (("queues", found["queues"]), ("topics", topics)) if text in names]
+    flows = found.get("workflows", [])
     has_others = bool(found["producers"] or found["consumers"] or text in schedules)
-    is_deep = "after" in params or not (messages or found["queues"] or topics or schedules)
-    if not (is_deep or has_others):
+    is_deep = "after" in params or not (messages or found["queues"] or topics or schedules or flows)
+    if len(flows) == 1 and not (is_deep or has_others or messages or exact):
+        return visit.redirect(f"/console/queues/{flows[0]['queues'][0]}/workflows/{flows[0]['workflow']}")
+    if not (is_deep or has_others or flows):
         # Most numbers are the id of some message, although the user may be looking for content.
         if len(messages) == 1 and not text.isdecimal() and not (found["queues"] or topics):
             (one,) = messages
@@ -60,6 +63,7 @@ async def show(visit: Visit) -> web.Response:
         text=text,
         found=found,
         messages=messages + inside.messages,
+        workflows=flows + [each for each in inside.workflows if not (flows and each["workflow"] == text)],
         topics=topics,
         has_more_topics=has_more_topics,
         schedules=schedules,

@@ -8,7 +8,6 @@ from operator import itemgetter
 from typing import Any
 
 from trimaran.api.console.framework.visit import Visit
-from trimaran.api.console.queues.workflows import find_workflow
 from trimaran.api.console.routing.topics import find_in_list, find_topics
 from trimaran.api.http.problem import Problem
 from trimaran.api.native.messages.search import search
@@ -80,8 +79,7 @@ async def _search_queue(visit: Visit, queue: str, text: str, found: Inside) -> b
     if newest is None:
         return False
     named = [each for each in newest["workflows"] if text.lower() in f"{each['workflow']}\n{each['name']}".lower()]
-    older = await find_workflow(visit, queue, text) if "next" in newest and not named else None
-    found.workflows += named[:SHOWN_MAX] if older is None else [older]
+    found.workflows += named[:SHOWN_MAX]
     return is_finished
 
 

@@ -17,7 +17,7 @@ from trimaran.api.console.messages import message_edits
 from trimaran.api.console.messages.redrive import reason_link
 from trimaran.api.console.queues.consumers import release
 from trimaran.api.console.queues.selection import is_dead_letter, why_no_retry
-from trimaran.api.console.queues.workflows import workflow_of_step
+from trimaran.api.console.queues.workflows import find_workflow, signal_of_step, workflow_of_step
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.native.messages.inspection import (
     await_message,
@@ -101,12 +101,16 @@ async def show(visit: Visit) -> web.Response:
     queue = visit.path_params["queue"]
     message_id = visit.path_params["message_id"]
     info = await read_queue(visit)
+    completion = await _completion(visit, queue, message_id)
+    continuation = await find_workflow(visit, queue, completion.get("workflow", "")) if completion else None
     try:
         history = await visit.get(get_message_history, HistoryOut, **visit.path_params)
     except Problem as problem:
         if problem.slug != "message-not-found" or not 0 < int(message_id) <= info["last_id"]:
             raise
-        return await visit.render("message_gone.html", queue=queue, id=message_id, settings=info["settings"])
+        return await visit.render(
+            "message_gone.html", queue=queue, id=message_id, settings=info["settings"], continuation=continuation
+        )
     message = None
     why = []
     final = history.get("fate")
@@ -128,6 +132,7 @@ async def show(visit: Visit) -> web.Response:
     timeline = _timeline(histories, message)
     last_error = history.get("traceback") or error_block(_last_reason(timeline, message, final))
     _add_error_blocks(timeline, last_error)
+    workflow = None if message is None else await workflow_of_step(visit, queue, message)
     return await visit.render(
         "message.html",
         last_error=last_error,
@@ -138,12 +143,14 @@ async def show(visit: Visit) -> web.Response:
         can_retry=message is not None and not why_no_retry(visit, message, queue),
         same_reason=reason_link(visit, message["dead"], message.get("task", "")) if message and is_dead else {},
         has_priorities=message is not None and not msgspec.convert(info["settings"], QueueSettings).groups,
-        workflow=None if message is None else await workflow_of_step(visit, queue, message),
+        workflow=workflow,
+        signal=await signal_of_step(visit, workflow, message) if workflow and message else "",
+        continuation=continuation,
         queue=queue,
         id=message_id,
         message=message,
         why=why or [_describe_final_state(final)],
-        note=await _note(visit, queue, message_id) if final is None or final["event"] == "acked" else "",
+        note=completion.get("note", "") if completion and (final is None or final["event"] == "acked") else "",
         moved_to=final if final is not None and "message_id" in final else None,
         timeline=fold_events(timeline),
         forgotten=history["forgotten"],
@@ -154,17 +161,12 @@ async def show(visit: Visit) -> web.Response:
     )
 
 
-async def _note(visit: Visit, queue: str, message_id: str) -> str:
-    """Return the note that a consumer has stored on a message.
-
-    While the message is being processed, the note reports the progress. After the ack, the note is the result. Return
-    an empty string if there is no note, or if the console's user may not read it.
-    """
+async def _completion(visit: Visit, queue: str, message_id: str) -> CompletionOut | None:
+    """Return a message's note, which is its progress or its result, and the workflow as which it has continued."""
     try:
-        found = await visit.get_from_leader(await_message, CompletionOut, queue=queue, message_id=message_id)
-    except Problem:  # the message's history has expired since the caller read it
-        return ""
-    return "" if found is None else found.get("note", "")
+        return await visit.get_from_leader(await_message, CompletionOut, queue=queue, message_id=message_id)
+    except Problem:  # the message is forgotten, or the visitor may not read its result
+        return None
 
 
 async def read_settings(visit: Visit, queue: str) -> QueueSettings:

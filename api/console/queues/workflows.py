@@ -1,25 +1,24 @@
-"""The console pages that list a queue's workflows and show one workflow, with buttons to retry or cancel it."""
+"""The console pages that list a queue's workflows and show one workflow, with forms to retry, signal or cancel it."""
 
 import re
-from collections import defaultdict
 
+import msgspec
 from aiohttp import web
 
-from trimaran.api.console.display.workflow_outline import outline
-from trimaran.api.console.framework.forms import read_number
+from trimaran.api.console.framework.forms import encoded, read_number
 from trimaran.api.console.framework.visit import Page, Visit
+from trimaran.api.gateway.workflow_outline import awaited_signal, outline, step_state
 from trimaran.api.http.problem import Problem, invalid
-from trimaran.api.native.messages.tasks import read_summaries
 from trimaran.api.native.queues import get_queue
 from trimaran.api.native.redrive import retry_dead_letter
-from trimaran.api.native.workflows.control import cancel_workflow
+from trimaran.api.native.workflows.control import cancel_workflow, signal_workflow
 from trimaran.api.native.workflows.state import get_workflow, list_steps, list_workflows
 from trimaran.api.responses import (
     ListedOut,
     QueueOut,
+    SignalSentOut,
     WorkflowOut,
     WorkflowsOut,
-    WorkflowStepOut,
     WorkflowStepsOut,
     WorkflowSummaryOut,
 )
@@ -33,7 +32,7 @@ PAGE = 50
 TITLE_STEPS = 20
 TITLE_TASKS = 3
 """A workflow without a name is listed by this many tasks, which are taken from about its last `TITLE_STEPS` steps."""
-_STEP_KEY = re.compile(rf"{STEP_KEY_PREFIX}([^/]+)/[0-9]+")
+_STEP_KEY = re.compile(rf"{STEP_KEY_PREFIX}([^/]+)/([0-9]{{1,9}})")
 
 
 async def show_list(visit: Visit) -> web.Response:
@@ -65,20 +64,6 @@ async def _tasks_of(visit: Visit, workflow: WorkflowSummaryOut) -> str:
     return ", ".join(tasks if len(tasks) <= TITLE_TASKS else ["…", *tasks[-TITLE_TASKS:]])
 
 
-async def _retry_errors(visit: Visit, steps: list[WorkflowStepOut]) -> dict[int, str]:
-    """Return the last error of each enqueued step that has failed before, by node. It needs the right to read."""
-    nodes = defaultdict[str, dict[int, int]](dict)
-    for step in steps:
-        if step["state"] == "enqueued" and "message_id" in step and visit.may(Right.READ, step["queue"]):
-            nodes[step["queue"]][step["message_id"]] = step["node"]
-    return {
-        by_id[message_id]: summary.last_error
-        for queue, by_id in nodes.items()
-        for message_id, (summary, task) in (await read_summaries(visit.request, queue, list(by_id))).items()
-        if summary.last_error or task.is_retrying
-    }
-
-
 async def show(visit: Visit) -> web.Response:
     """Show a workflow."""
     workflow = await visit.get(get_workflow, WorkflowOut, **visit.path_params)
@@ -96,7 +81,9 @@ async def show(visit: Visit) -> web.Response:
         workflow=workflow,
         step_page=page,
         rows=outline(page),
-        retry_errors=await _retry_errors(visit, page["steps"]),
+        step_state=step_state,
+        awaited_signal=awaited_signal,
+        can_signal=is_manager and is_open,
         retryable=retryable,
         unlisted=max(0, steps["dead"] + steps["failed"] - len(failures)),
         redrive_queues=sorted({each["queue"] for each in retryable}) if steps["dead"] > len(dead) else [],
@@ -105,16 +92,31 @@ async def show(visit: Visit) -> web.Response:
 
 
 async def post(visit: Visit) -> web.Response:
-    """Retry a dead step, or cancel the workflow."""
+    """Retry a dead step, send a signal, or cancel the workflow."""
     form = visit.form
     match form.get("do"):
         case "retry":
             await visit.call(retry_dead_letter, queue=form.get("queue", ""), message_id=read_number(form, "message_id"))
             return visit.redirect(visit.request.rel_url.raw_path, "retried")
+        case "signal":
+            body = {"value": _read_value(form.get("value", "")), "replace": bool(form.get("replace"))}
+            name = form.get("signal", "").strip()
+            sent = await visit.call(signal_workflow, SignalSentOut, body, signal=name, **visit.path_params)
+            done = "signal-repeated" if sent["duplicate"] else f"signal-{sent['state']}"
+            return visit.redirect(visit.request.rel_url.raw_path, done)
         case "cancel":
             await visit.call(cancel_workflow, queue=visit.path_params["queue"], workflow=visit.path_params["workflow"])
             return visit.redirect(visit.request.rel_url.raw_path, "workflow-cancelled")
     raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
+
+
+def _read_value(text: str) -> object:
+    try:
+        value = msgspec.json.decode(text)
+    except ValueError, RecursionError:
+        raise invalid("value", "this is not JSON", 'Write a text in double quotes, as in "yes".') from None
+    encoded(value, "value")
+    return value
 
 
 async def find_workflow(visit: Visit, queue: str, workflow_id: str) -> WorkflowOut | None:
@@ -132,6 +134,16 @@ async def workflow_of_step(visit: Visit, queue: str, message: ListedOut) -> Work
     if (key := _STEP_KEY.fullmatch(message.get("key", ""))) is None:
         return None
     return await find_workflow(visit, message["dead"]["queue"] if "dead" in message else queue, key[1])
+
+
+async def signal_of_step(visit: Visit, workflow: WorkflowOut, message: ListedOut) -> str:
+    """Return the name of the signal for which a step's message waits, or an empty string."""
+    key = _STEP_KEY.fullmatch(message.get("key", ""))
+    if key is None or all(each["state"] != "waiting" for each in workflow["signals"]):
+        return ""
+    names = {"queue": workflow["queues"][0], "workflow": workflow["workflow"]}
+    page = await visit.get(list_steps, WorkflowStepsOut, start=key[2], **names)
+    return next((awaited_signal(each) for each in page["steps"] if each["node"] == int(key[2])), "")
 
 
 PAGES = (

@@ -1,4 +1,4 @@
-"""`GET /v1/search`: find queues, messages, producers and consumers by name, id or key.
+"""`GET /v1/search`: find queues, messages, workflows, producers and consumers by name, id or key.
 
 Within a single queue, messages can also be found by their content.
 """
@@ -25,12 +25,15 @@ from trimaran.api.native.messages.tasks import read_summaries
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import Queues, read_local, visible_queues
 from trimaran.api.native.problems.push import visible_targets
+from trimaran.api.native.workflows.state import WorkflowSummaryOut, visible_workflows
 from trimaran.api.openapi.examples import AT, Example
 from trimaran.api.openapi.route import Section
 from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import Kind, ListRegistrations
 from trimaran.storage.operations.search import FoundMessage, SearchContent, SearchMessages
+from trimaran.storage.operations.workflows.commands import WORKFLOW_ID
+from trimaran.storage.operations.workflows.queries import FindWorkflow
 from trimaran.storage.rights import Right
 
 FOUND_MAX = 100
@@ -43,7 +46,7 @@ WEBHOOK_PAGES_MAX = 100
 _Text = Annotated[
     str,
     describe(
-        "A message id, QUEUE/ID, a message key, a webhook id, a consumer name, or part of a queue name.",
+        "A message id, QUEUE/ID, a message key, a webhook id, a workflow id, a consumer name, or part of a queue name.",
         minLength=1,
         maxLength=KEY_BYTES_MAX,
     ),
@@ -82,11 +85,12 @@ class SearchOut(msgspec.Struct):
     producers: Annotated[list[str], describe("Registrations whose id or name contains the text.")]
     consumers: Annotated[list[str], describe("Registrations whose id or name contains the text.")]
     after: Annotated[Count, describe("The last id searched. Pass it back to continue.")] | UnsetType = UNSET
+    workflows: Annotated[list[WorkflowSummaryOut], describe("Those with this id, if any.")] | UnsetType = UNSET
 
 
 @action("GET /v1/search", Right.LOOK)
 async def search(call: Call, text: _Text = "", queue: _Within | None = None, after: AfterId = 0) -> SearchOut:
-    """Find queues, messages, producers and consumers, in all queues that the key may see."""
+    """Find queues, messages, workflows, producers and consumers, in all queues that the key may see."""
     text = text.strip()
     check_text(text, KEY_BYTES_MAX, "text")
     if queue is not None:
@@ -100,7 +104,7 @@ async def search(call: Call, text: _Text = "", queue: _Within | None = None, aft
     messages = [_message_out(each) for each in found]
     await _add_tasks(call, messages)
     producers, consumers = [await _find_registrations(call, kind, part) for kind in get_args(Kind)]
-    return SearchOut(queues, messages, producers, consumers)
+    return SearchOut(queues, messages, producers, consumers, workflows=await _find_workflows(call, text) or UNSET)
 
 
 def _message_out(found: FoundMessage) -> FoundMessageOut:
@@ -168,6 +172,16 @@ async def _find_messages(call: Call, text: str) -> list[FoundMessage]:
             found += [each for each in page.messages if call.grant.may(Right.READ, each.queue)]
             start = page.next_start
     return sorted(found[:FOUND_MAX], key=lambda each: each.queue)
+
+
+async def _find_workflows(call: Call, text: str) -> list[WorkflowSummaryOut]:
+    """Find the workflows whose id is given as ID or as ID:QUEUE."""
+    workflow_id, colon, queue = text.partition(":")
+    if not WORKFLOW_ID.fullmatch(workflow_id):
+        return []
+    page = (await continue_local_read(call.request, call.grant.bound(FindWorkflow(workflow_id)))).outcome
+    found = [] if isinstance(page, Refused) else visible_workflows(call.grant, page).workflows
+    return [each for each in found if not colon or queue in each.queues]
 
 
 async def _find_pushed(call: Call, queues: Queues, text: str) -> list[FoundMessage]:

@@ -153,16 +153,17 @@ async def list_workflows(
     """List the workflows that belong to a queue. Those with a queue that the access key does not cover are omitted."""
     wanted = None if status == "any" else status
     page = await call.run(ListWorkflows(queue, limit, wanted, START_MAX if start is None else start))
-    return _visible(call.grant, page)
+    return visible_workflows(call.grant, page)
 
 
 @action("GET /v1/workflows/{workflow}", Right.LOOK)
 async def find_workflow(call: Call, workflow: str) -> WorkflowsOut:
     """Find a workflow by its id alone. The list has several only if queues in different shards use that id."""
-    return _visible(call.grant, await call.run(FindWorkflow(workflow)))
+    return visible_workflows(call.grant, await call.run(FindWorkflow(workflow)))
 
 
-def _visible(grant: Grant, page: WorkflowList) -> WorkflowsOut:
+def visible_workflows(grant: Grant, page: WorkflowList) -> WorkflowsOut:
+    """Return the workflows of a page that an access key may see."""
     pairs = zip(page.workflows, page.submissions or repeat(Submission()), strict=False)
     visible = [_summary(grant, *each) for each in pairs if access.may(grant, Right.LOOK, *each)]
     omitted = len(page.workflows) - len(visible)

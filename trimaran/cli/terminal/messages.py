@@ -5,7 +5,7 @@ import sys
 from collections.abc import Iterable
 from typing import Any
 
-from trimaran.api.responses import DeliveredOut, FoundMessageOut, HeldMessageOut, ListedOut, SentMessageOut
+from trimaran.api.responses import DeliveredOut, FoundMessageOut, HeldMessageOut, ListedOut, ReasonOut, SentMessageOut
 from trimaran.cli.terminal.options import one_value_each
 from trimaran.cli.terminal.output import UsageError, print_line, printable
 from trimaran.storage.base.wording import counted
@@ -46,6 +46,13 @@ def describe_sent(message: SentMessageOut, queue: str) -> str:
 def describe_call(message: ListedOut | HeldMessageOut | FoundMessageOut) -> str:
     """Format a task's message as `task(arguments)`. For any other message, return an empty string."""
     return printable(f"{message['task']}({message['task_arguments']})") if "task" in message else ""
+
+
+def describe_reason(reason: ReasonOut) -> str:
+    """Say why a message is not delivered."""
+    until = f", until {reason['until']}" if "until" in reason else ""
+    detail = f": {printable(reason['detail'])}" if "detail" in reason else ""
+    return f"{reason['code'].replace('_', ' ')}{until}{detail}"
 
 
 def show_message(message: ListedOut | DeliveredOut, *, with_body: bool = True) -> None:
