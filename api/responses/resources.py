@@ -3,6 +3,8 @@
 # ruff: noqa: D101
 from typing import Any, Literal, NotRequired, TypedDict
 
+from trimaran.api.responses.workflows import WorkflowSummaryOut
+
 
 class SentMessageOut(TypedDict):
     message_id: int
@@ -588,6 +590,7 @@ class SearchOut(TypedDict):
     producers: list[str]
     consumers: list[str]
     after: NotRequired[int]
+    workflows: NotRequired[list[WorkflowSummaryOut]]
 
 
 class DeadSummaryOut(TypedDict):
