@@ -28,7 +28,7 @@ from trimaran.storage.operations.retries import RetriedNow
 from trimaran.storage.operations.schedules import SchedulePut
 from trimaran.storage.operations.settle import Nack, Settled
 from trimaran.storage.operations.topics import TopicPut
-from trimaran.storage.operations.workflows.commands import CancelWorkflow
+from trimaran.storage.operations.workflows.commands import CancelWorkflow, SignalSent
 from trimaran.storage.records.key_record import decode_key_record
 from trimaran.storage.records.owners import decode_owner
 from trimaran.storage.records.push import PushTarget, decode_push_target
@@ -48,6 +48,8 @@ def has_changed(operation: Operation, outcome: Outcome, replaced: Replaced | Non
             return True
         case QueuePut() | TopicPut() | SchedulePut() | RegistrationPut() | Adopted():
             return outcome.changed
+        case SignalSent():
+            return not outcome.is_duplicate
         case RetriedNow():
             return outcome.count > 0
         case ChangedInBulk():

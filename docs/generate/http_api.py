@@ -20,6 +20,9 @@ _SUBSCRIBERS = "`manager` or `admin`; or `subscriber`, with `manager` on the sub
 _ROLES = {
     "POST /v1/transactions": "`producer` to send and `consumer` to ack, nack or extend; or `manager` or `admin`",
     "POST /v1/topics/{topic}/messages": "`producer`, `manager`, `admin`. A dry run also accepts the other roles",
+    "DELETE /v1/queues/{queue}/messages/{message_id}": "`manager`, `admin`, and the `producer` that sent it",
+    "POST /v1/queues/{queue}/workflows/{workflow}/cancel": "`manager`, `admin`, and the `producer` that enqueued it",
+    "POST /v1/queues/{queue}/workflows/{workflow}/signals/{signal}": "`manager`, `admin`, and its own `producer`",
     "GET /v1/queues/{queue}/workflows/{workflow}/result": "`viewer`, `producer`, `consumer`, `manager`, `admin`",
     "PUT /v1/topics/{topic}/subscriptions/{subscription}": _SUBSCRIBERS,
     "DELETE /v1/topics/{topic}/subscriptions/{subscription}": _SUBSCRIBERS,

@@ -124,11 +124,12 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
         "Earlier secrets that still sign": push.OLD_SECRETS_MAX,
     },
     "Workflows": {
-        "Steps, chains and groups": limits.WORKFLOW_NODES_MAX,
+        "Steps, chains and groups, with those of continuations": limits.WORKFLOW_NODES_MAX,
         "The same, in one upload request": limits.BATCH_MESSAGES_MAX,
-        "Nesting depth of chains and groups": limits.WORKFLOW_DEPTH_MAX,
+        "Nesting depth of chains and groups, also through continuations": limits.WORKFLOW_DEPTH_MAX,
         "Queues": limits.WORKFLOW_QUEUES_MAX,
         "Result of a step": size(limits.WORKFLOW_RESULT_BYTES_MAX),
+        "Value of a signal": size(limits.WORKFLOW_SIGNAL_BYTES_MAX),
         "`name` of a workflow or a step": size(limits.WORKFLOW_NAME_BYTES_MAX),
         f"History of a finished workflow, once its queue keeps {size(limits.WORKFLOW_KEPT_BYTES_MAX)} of them": (
             duration(limits.WORKFLOW_KEPT_MS_MIN)

@@ -54,7 +54,7 @@ async def put_queue(request):
 
 def authorize_and_handle(request, right, handler):
     route = Route(request.method, "/route", handler, right, None, {})
-    return authorized(Call(request), route, request.match_info, partial(handler, request))
+    return authorized(Call(request), route, request.match_info, partial(handler, request), right)
 
 
 def routed(node, grant, method, route="/route", **parameters):

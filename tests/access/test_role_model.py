@@ -17,6 +17,7 @@ from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.test_access import blank_operation
 from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.storage.operations.entry import AnyOperation
+from trimaran.storage.operations.workflows.commands import PlannedNode
 from trimaran.storage.options import Plan
 from trimaran.storage.records import KeyGrant
 from trimaran.storage.records.push import PushSettings
@@ -71,6 +72,10 @@ def cases(grants):
         yield make("Keyed", operation=put), subscribes
         steps = [make("Ack", queue=name), make("Send", queue=to)]
         yield make("Transaction", steps=steps), may("receive", "queue", name) and sends
+        step = PlannedNode("step", queue=to)
+        yield make("ContinueMessage", queue=name, nodes=[step]), may("receive", "queue", name) and sends
+        yield make("CancelJob", queue=to, only_from="KEY"), sends  # the rule checks the sender
+        yield from ((make(each, queue=to, is_own=True), sends) for each in ("CancelWorkflow", "SendSignal"))
         for kind, is_allowed in (manages | {"push": manages["queue"]}).items():
             yield make("SetOwner", resource=f"{kind}:{name}"), is_allowed
         yield make("SetOwner", resource=f"subscription:{name}:{to}"), may("subscribe", "topic", name)

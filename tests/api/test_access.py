@@ -203,6 +203,13 @@ async def test_route_without_a_listed_right_requires_admin(node: Gateway, monkey
     assert (await asked(node, ADMIN, "GET", "/messages")).status == 200
 
 
+FOR_SENDERS = {
+    ("DELETE", "/v1/queues/{queue}/messages/{message_id}"),
+    ("POST", "/v1/queues/{queue}/workflows/{workflow}/cancel"),
+    ("POST", "/v1/queues/{queue}/workflows/{workflow}/signals/{signal}"),
+}
+
+
 class Names(dict[str, str]):
     """Values for path parameters; any other parameter is 1."""
 
@@ -220,6 +227,8 @@ async def test_role_allows_the_routes_of_its_rights_on_its_queues(node: Gateway,
     for (method, path), right in RIGHTS.items():
         if path.endswith("/check"):  # without `read_only`, a check needs the right of its PUT
             right = RIGHTS.get(("PUT", path.removesuffix("/check")), right)
+        if (method, path) in FOR_SENDERS:  # `test_pipelines.py` checks that only the sender succeeds
+            right = Right.SEND
         for queue in ("jobs", "other"):
             may = right is Right.OPEN or right in ROLES[role]
             may = may and (

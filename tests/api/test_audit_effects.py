@@ -122,6 +122,7 @@ NATIVE: dict[str, list[Any]] = {
         once("POST /v1/queues/jobs/messages/1/retry"),
         once("POST /v1/queues/jobs/redrive/1/undo", {}),
         workflow,
+        once("POST /v1/queues/jobs/workflows/w/signals/go", {"value": 1}),
         once("POST /v1/queues/jobs/workflows/w/cancel"),
     ],
     "matching messages": [

@@ -36,7 +36,9 @@ class SignalSentOut(msgspec.Struct):
     duplicate: Annotated[bool, describe("Whether the signal had this value before.")]
 
 
-@action("POST /v1/queues/{queue}/workflows/{workflow}/signals/{signal}", Right.MANAGE, for_sender=True)
+@action(
+    "POST /v1/queues/{queue}/workflows/{workflow}/signals/{signal}", Right.MANAGE, for_sender=True, stores_response=True
+)
 async def signal_workflow(call: Call, queue: str, workflow: str, signal: str, body: SignalIn) -> Plan[SignalSentOut]:
     """Send a signal. Its value is the result of the step that waits for it. The workflow's producer may send it."""
     value = msgspec.json.encode(body.value).decode()

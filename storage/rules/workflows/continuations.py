@@ -34,7 +34,8 @@ def continue_message(work: UnitOfWork, operation: ContinueMessage, bodies: Entry
     if found and is_step:
         record, host = found
     elif earlier and operation.first:
-        record, host = earlier, read_node(work.state, earlier, 0)
+        record = earlier
+        host = read_node(work.state, earlier, 0)
     if isinstance(place := _place(work, operation, record, host), Refused):
         return place
     root, size, tree = place
