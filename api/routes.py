@@ -17,6 +17,7 @@ from trimaran.api.native import (
     registrations,
     retries,
     schedules,
+    search,
     temporary_keys,
     topics,
 )
@@ -30,7 +31,6 @@ from trimaran.api.native.messages import (
     publish,
     receive,
     release,
-    search,
     send,
     settle,
     simple,

@@ -10,7 +10,7 @@ import pytest
 from tests.api.fake_client import Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, send
-from trimaran.api.native.messages import search
+from trimaran.api.native import search
 from trimaran.cli.main import run
 from trimaran.storage.queries import content
 

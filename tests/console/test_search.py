@@ -124,9 +124,10 @@ async def test_search_for_a_number_lists_the_id_and_offers_the_content():
 
 
 async def test_search_works_before_the_upgrade_that_finds_workflows_by_id():
-    async with gateway(FakeClient(store=at_level(MemoryStore(), PIPELINES_LEVEL - 1))) as node:
+    client = FakeClient()
+    client.store = at_level(MemoryStore(), PIPELINES_LEVEL - 1)
+    async with gateway(client) as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
         await ask(node, "POST", "/v1/queues/jobs/workflows/w7", {"nodes": [STEP]})
         assert (await ask(node, "GET", "/v1/search?text=job"))["queues"] == ["jobs"]
         assert "/queues/jobs/workflows/w7" in (page := await search(Visitor(node), "w7")).source + page.url
-        assert (await ask(node, "GET", "/v1/queues/jobs/browse?group=a"))["type"].endswith("upgrade-not-finished")

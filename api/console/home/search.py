@@ -15,8 +15,8 @@ from trimaran.api.gateway.workers import Worker, group_by_worker
 from trimaran.api.http.problem import Problem
 from trimaran.api.native.admin.access_keys import list_keys
 from trimaran.api.native.consumers.live import list_live_consumers
-from trimaran.api.native.messages.search import search
 from trimaran.api.native.overview.queue_table import visible_queues
+from trimaran.api.native.search import search
 from trimaran.api.native.topics import get_topic
 from trimaran.api.responses import KeyOut, KeysOut, LiveConsumersOut, SearchOut, TopicOut
 from trimaran.cluster.client.errors import ClusterError

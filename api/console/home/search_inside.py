@@ -10,8 +10,8 @@ from typing import Any
 from trimaran.api.console.framework.visit import Visit
 from trimaran.api.console.routing.topics import find_in_list, find_topics
 from trimaran.api.http.problem import Problem
-from trimaran.api.native.messages.search import search
 from trimaran.api.native.overview.queue_table import visible_queues
+from trimaran.api.native.search import search
 from trimaran.api.native.topics import list_subscriptions
 from trimaran.api.native.workflows.state import list_workflows
 from trimaran.api.responses import FoundMessageOut, SearchOut, WorkflowsOut, WorkflowSummaryOut

@@ -16,7 +16,6 @@ from trimaran.api.http.problem import invalid
 from trimaran.api.native.consumers.holders import list_waiting
 from trimaran.api.native.consumers.live import list_live_consumers
 from trimaran.api.native.messages.inspection import list_messages
-from trimaran.api.native.messages.search import search
 from trimaran.api.native.messages.tasks import count_retries
 from trimaran.api.native.overview.queue_table import STATES, Queues, visible_queues
 from trimaran.api.native.problems.interruptions import stopped_resources
@@ -24,6 +23,7 @@ from trimaran.api.native.problems.push import visible_targets
 from trimaran.api.native.problems.report import problem_out, problems_of
 from trimaran.api.native.problems.stuck import StuckWork, find_stuck_messages
 from trimaran.api.native.queues import get_queue, pause_queue, resume_queue
+from trimaran.api.native.search import search
 from trimaran.api.responses import LiveConsumersOut, PageOut, QueueOut, SearchOut, WaitingOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.base.wording import counted

@@ -94,6 +94,8 @@ async def show(visit: Visit) -> web.Response:
 async def post(visit: Visit) -> web.Response:
     """Retry a dead step, send a signal, or cancel the workflow."""
     form = visit.form
+    queue = visit.path_params["queue"]
+    workflow = visit.path_params["workflow"]
     match form.get("do"):
         case "retry":
             await visit.call(retry_dead_letter, queue=form.get("queue", ""), message_id=read_number(form, "message_id"))
@@ -101,11 +103,11 @@ async def post(visit: Visit) -> web.Response:
         case "signal":
             body = {"value": _read_value(form.get("value", "")), "replace": bool(form.get("replace"))}
             name = form.get("signal", "").strip()
-            sent = await visit.call(signal_workflow, SignalSentOut, body, signal=name, **visit.path_params)
+            sent = await visit.call(signal_workflow, SignalSentOut, body, queue=queue, workflow=workflow, signal=name)
             done = "signal-repeated" if sent["duplicate"] else f"signal-{sent['state']}"
             return visit.redirect(visit.request.rel_url.raw_path, done)
         case "cancel":
-            await visit.call(cancel_workflow, queue=visit.path_params["queue"], workflow=visit.path_params["workflow"])
+            await visit.call(cancel_workflow, queue=queue, workflow=workflow)
             return visit.redirect(visit.request.rel_url.raw_path, "workflow-cancelled")
     raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
 

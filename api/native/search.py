@@ -28,6 +28,7 @@ from trimaran.api.native.problems.push import visible_targets
 from trimaran.api.native.workflows.state import WorkflowSummaryOut, visible_workflows
 from trimaran.api.openapi.examples import AT, Example
 from trimaran.api.openapi.route import Section
+from trimaran.storage.levels import PIPELINES_LEVEL
 from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import Kind, ListRegistrations
@@ -177,7 +178,7 @@ async def _find_messages(call: Call, text: str) -> list[FoundMessage]:
 async def _find_workflows(call: Call, text: str) -> list[WorkflowSummaryOut]:
     """Find the workflows whose id is given as ID or as ID:QUEUE."""
     workflow_id, colon, queue = text.partition(":")
-    if not WORKFLOW_ID.fullmatch(workflow_id):
+    if call.router.status().level < PIPELINES_LEVEL or not WORKFLOW_ID.fullmatch(workflow_id):
         return []
     page = (await continue_local_read(call.request, call.grant.bound(FindWorkflow(workflow_id)))).outcome
     found = [] if isinstance(page, Refused) else visible_workflows(call.grant, page).workflows
