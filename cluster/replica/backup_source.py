@@ -3,13 +3,15 @@
 A backup must never stop the cluster. Its reads are therefore paced, and the log is retained for it only up to
 `Tuning.backup_log_bytes`, and not at all while disk space is low. A backup that loses its place takes a new snapshot.
 
-A backup's place outlasts its connection by `RETURN_S`. It outlasts a restart in the same way: the store records whether
-any log was retained, and a replica that starts with that mark keeps its whole log for that time.
+A backup's place outlasts its connection by `RETURN_S`. That time counts only while the replica runs. The store records
+each place with the time that it has left, so a restart neither ends nor renews it.
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from itertools import count
+
+import msgspec
 
 from trimaran.cluster.leader.holds import CONFIRM_POLL_S, Holds
 from trimaran.cluster.network.wire import (
@@ -39,8 +41,8 @@ ENTRY_OVERHEAD_BYTES = 1024
 RETURN_S = 60.0
 """How long the log is retained for a backup that is not connected."""
 
-_RETAINS_META = "backup"
-"""Meta key whose value is non-empty while log is retained for a backup."""
+_PLACES_META = "backup-places"
+"""Meta key of the indexes after which backups need the log, each with the whole seconds for which it is retained."""
 
 
 def refusal_of(node: str, request: BackupRequest) -> BackupResponse:
@@ -92,8 +94,8 @@ class BackupSource:
         self._readers: dict[object, _Reader] = {}
         self._numbers = count()
         self._limit = SizeLimit(tuning.backup_log_bytes, ENTRY_OVERHEAD_BYTES)
-        self._is_marked = bool(store.meta(_RETAINS_META))
-        self._absent = [(engine.journal.first_index - 1, monotonic() + RETURN_S)] if self._is_marked else []
+        self._saved = msgspec.json.decode(store.meta(_PLACES_META) or b"[]", type=list[tuple[int, int]])
+        self._absent = [(index, monotonic() + left_s) for index, left_s in self._saved]
         """For each backup that may return, the index after which it needs the log, and until when it may."""
 
     @property
@@ -130,24 +132,31 @@ class BackupSource:
             if reader.keep_after is not None:
                 self._absent.append((reader.keep_after, self._monotonic() + RETURN_S))
 
-    def _places(self) -> list[int]:
-        """Return the indexes after which backups need the log, and forget those that have not returned in time."""
-        self._absent = [(index, until_s) for index, until_s in self._absent if until_s > self._monotonic()]
-        present = [reader.keep_after for reader in self._readers.values() if reader.keep_after is not None]
-        return present + [index for index, _ in self._absent]
+    def _places(self) -> list[tuple[int, float]]:
+        """Return the indexes after which backups need the log, each with its seconds left. Forget the expired ones."""
+        now_s = self._monotonic()
+        self._absent = [(index, until_s) for index, until_s in self._absent if until_s > now_s]
+        present = [(reader.keep_after, RETURN_S) for reader in self._readers.values() if reader.keep_after is not None]
+        return present + [(index, until_s - now_s) for index, until_s in self._absent]
 
-    def update_mark(self) -> None:
-        """Record in the store whether any backup needs the log. Requires a transaction."""
-        if (self._readers or self._absent or self._is_marked) and bool(self._places()) != self._is_marked:
-            self._is_marked = not self._is_marked
-            self._store.set_meta(_RETAINS_META, b"1" if self._is_marked else b"")
+    def save_places(self) -> None:
+        """Record in the store which log the backups need. Requires a transaction."""
+        if not (self._readers or self._absent or self._saved):
+            return
+        # The seconds are rounded down, so that even the shortest run of the replica uses some of them.
+        places = sorted((index, int(left_s)) for index, left_s in self._places())
+        if later := places[1:]:  # one place covers all later ones, because the record must be small
+            places[1:] = [(later[0][0], max(left_s for _, left_s in later))]
+        if places != self._saved:
+            self._saved = places
+            self._store.set_meta(_PLACES_META, msgspec.json.encode(places))
 
     def floors(self, *, is_low_on_space: bool) -> list[int]:
         """Return the indexes from which the log is retained for backups."""
         if not (self._readers or self._absent) or is_low_on_space:
             self._limit.reset()
             return []
-        wanted = [index + 1 for index in self._places()]
+        wanted = [index + 1 for index, _ in self._places()]
         oldest = self._limit.oldest_index(self._engine.journal.last_index, self._engine.journal.appended_bytes)
         return [max(index, oldest) for index in wanted + self._sender.floors]
 

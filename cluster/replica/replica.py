@@ -132,7 +132,7 @@ class Replica:
                 self._poll_clock_and_disk(now_s)
             self._read_inbox()
             self.engine.tick(parts.host_status())
-            parts.backups.update_mark()
+            parts.backups.save_places()
             if (damage := parts.upgrades.migration.damage) is not None:
                 parts.health.mark_damaged(damage)
             self._leader_steps.follow_role()

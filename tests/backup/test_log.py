@@ -216,6 +216,50 @@ def test_log_retention_for_a_backup_that_has_gone_ends_and_does_not_return_with_
         assert journal.first_index > journal.last_index
 
 
+@pytest.mark.parametrize("is_following", [False, True], ids=["has gone", "follows"])
+def test_log_retention_is_not_renewed_by_frequent_restarts(single, is_following):
+    process = single.writer(FOLLOW)
+    first = process.snapshot()
+    last_indexes = []
+    for _ in range(8):
+        single.produce("q")
+        last_indexes.append(single.replicas["a"].engine.journal.last_index)
+        restart(single)
+        if is_following:
+            assert follow(single, process)
+        single.now_s += RETURN_S / 3
+        single.checkpoint()
+    assert single.replicas["a"].engine.journal.first_index > last_indexes[1]
+    assert newest(single).base == first.number
+
+
+def test_follow_continues_after_several_restarts_and_a_long_downtime(single):
+    process = single.writer(FOLLOW)
+    process.snapshot()
+    for _ in range(3):
+        single.produce("q")
+        single.checkpoint()
+        single.stop("a")
+        single.now_s += 2 * RETURN_S
+        single.serve()
+    single.checkpoint()
+    assert follow(single, process)
+
+
+def test_follow_continues_after_a_restart_when_the_place_of_an_earlier_process_expires(single):
+    single.writer(FOLLOW).snapshot()
+    single.produce("q")
+    process = single.writer(FOLLOW)
+    process.snapshot()
+    single.produce("q")
+    single.now_s += RETURN_S * 2 / 3
+    single.checkpoint()
+    restart(single)
+    single.now_s += RETURN_S * 2 / 3
+    single.checkpoint()
+    assert follow(single, process)
+
+
 @pytest.mark.slow
 def test_prune_keeps_the_snapshot_and_log_of_the_oldest_wanted_point(single, tmp_path):
     process, sent = single.writer(FOLLOW._replace(keep_ms=50_000)), []
