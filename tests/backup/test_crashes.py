@@ -13,6 +13,7 @@ from trimaran.cluster.backup import restore, snapshot, writer
 from trimaran.cluster.backup.destination import Directory
 from trimaran.cluster.backup.writer import BackupPlan
 from trimaran.cluster.raft.tuning import Tuning
+from trimaran.cluster.replica import backup_source
 from trimaran.cluster.replica.parts import ReplicaParts
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.log import housekeeping
@@ -20,7 +21,8 @@ from trimaran.storage.queries.summary import digest_of
 
 pytestmark = pytest.mark.extended
 
-PLAN = BackupPlan(every_ms=1500, keep_ms=6000, follows=True)
+PLAN = BackupPlan(every_ms=1500, keep_ms=3000, follows=True)
+RUNS = 9
 
 
 class Killed(BaseException):
@@ -66,15 +68,28 @@ class Faults(Directory):
     def __init__(self, cluster, seed):
         super().__init__(cluster.root)
         self._cluster, self._rng = cluster, random.Random(seed)
+        self._kill_rng = random.Random(f"kills {seed}")  # the upload threads draw from it in any order
         self._down, self._restart_s = None, 0.0
-        self.steps_left = self.compacted_bytes = self.crashes = 0
+        self._is_due = None
+        self._steps_left = self.compacted_bytes = self.crashes = 0
+
+    def run_writer(self, until=None):
+        """Run a new writer, and kill it at random, or else as soon as `until()` is true."""
+        self._steps_left, self._is_due = self._rng.randint(1, 120), until
+        with suppress(Killed):
+            self._cluster.writer(PLAN, self).run()
+        for thread in threading.enumerate():
+            if thread.name.startswith("backup-"):
+                thread.join()
+
+    def _risk(self):
+        if self._is_due is None and self._kill_rng.random() < 0.02:
+            raise Killed
 
     def _risky(self, change, *arguments):
-        if self._rng.random() < 0.02:
-            raise Killed
+        self._risk()
         result = change(*arguments)
-        if self._rng.random() < 0.02:
-            raise Killed
+        self._risk()
         return result
 
     def put(self, path, content):
@@ -84,13 +99,13 @@ class Faults(Directory):
         return self._risky(super().create, path, content)
 
     def delete(self, paths):
-        for path in self._rng.sample(paths, len(paths)):
+        for path in self._kill_rng.sample(paths, len(paths)):
             self._risky(super().delete, [path])
 
     def step(self):
         cluster, rng = self._cluster, self._rng
-        self.steps_left -= 1
-        if self.steps_left < 0:
+        self._steps_left -= 1
+        if self._steps_left < 0 if self._is_due is None else self._is_due():
             raise Killed
         leader = cluster.view().leader
         if self._down is not None and cluster.now_s > self._restart_s:
@@ -122,18 +137,19 @@ def test_every_listed_point_restores_after_random_crashes(tmp_path, monkeypatch,
         monkeypatch.setattr(housekeeping, name, value)
     for name, value in {"LOG_POINT_S": 0.5, "LOG_POLL_S": 0.1, "FULL_INTERVAL_MS": 8000}.items():
         monkeypatch.setattr(writer, name, value)
+    monkeypatch.setattr(backup_source, "RETURN_S", 1.0)  # retained log is not compacted, and snapshots read all of it
     monkeypatch.setattr(snapshot, "Tuning", partial(Tuning, snapshot_request_bytes=65536, snapshot_chunk_bytes=8192))
-    oracle, rng, restored = Oracle(monkeypatch), random.Random(seed), set()
+    oracle, restored = Oracle(monkeypatch), set()
     with closing(BackedUpCluster(tmp_path)) as cluster:
         faults, catalog = Faults(cluster.serve("q", "passing"), seed), cluster.catalog
         cluster.on_step = faults.step
-        for run in range(100):
-            faults.steps_left = rng.randint(1, 120)
-            with suppress(Killed):
-                cluster.writer(PLAN, faults).run()
-            for thread in threading.enumerate():
-                if thread.name.startswith("backup-"):
-                    thread.join()
+
+        def has_pruned_compacted_and_crashed():
+            return min(catalog.numbers(), default=1) > 1 and faults.compacted_bytes and faults.crashes
+
+        for run in range(RUNS):
+            # Random kills may prevent every snapshot, so one writer is spared until all of that has happened.
+            faults.run_writer(until=has_pruned_compacted_and_crashed if run == RUNS // 3 else None)
             for point in map(catalog.point, catalog.numbers()):
                 assert restore.find_damage(catalog, point, lambda *_: None) == []
                 if point.number not in restored:
@@ -141,7 +157,4 @@ def test_every_listed_point_restores_after_random_crashes(tmp_path, monkeypatch,
                     restore.restore(restoration, tmp_path / str(point.number), "n1", STORE_BYTES, lambda *_: None)
                     assert point.shards[0].index in oracle.checked
                     restored.add(point.number)
-            is_pruned = bool(restored) and 1 not in catalog.numbers()
-            if run >= 8 and is_pruned and faults.compacted_bytes and faults.crashes:
-                return
-    raise AssertionError("the run never pruned, compacted and crashed")
+        assert has_pruned_compacted_and_crashed()
