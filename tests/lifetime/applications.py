@@ -1,7 +1,7 @@
 """The applications that use the cluster, one for each kind of queue. Each has queues of its own, and works in steps.
 
 Applications use their queues through JSON, concurrent sends without idempotency keys, MessagePack, streams,
-CloudEvents, transactions, workflows, an outbox, SQS, SNS and HTTP push. Bodies are empty, one byte, all zero, binary or
+CloudEvents, transactions, pipelines, an outbox, SQS, SNS and HTTP push. Bodies are empty, one byte, all zero, binary or
 the largest allowed, with none or the most attributes. A few messages of each batch stay leased or delayed while their
 neighbours leave. Four consumers compete for one queue, those of another die with long leases, and those of a third come
 back and extend. One application has a schedule, and sends messages with `at`. Each queue has an exact model, which is
@@ -10,6 +10,7 @@ rolled back with a restore.
 
 import asyncio
 import random
+import uuid
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -295,17 +296,30 @@ class Orchestrating(Application):
         for each in await queue.receive(may_subscribe=False):
             await self._check(f"{queue.path}/messages/{each}/input", workflow.input)
             result = self.rng.choice(("", "ü", self.rng.randbytes(10 * KIB).hex()))
-            request = {"receipt": queue.model.messages.pop(each).receipt, "result": result}
-            await self.client.request("POST", f"{queue.path}/complete", request)
-            workflow.results[each] = result
+            receipt = queue.model.messages.pop(each).receipt
+            if each % 3 == 0 and self.client.site.is_upgraded:
+                workflow.results[each] = await self._continue_as_wait(workflow, queue, receipt, result)
+            else:
+                await self.client.request("POST", f"{queue.path}/complete", {"receipt": receipt, "result": result})
+                workflow.results[each] = {"result": result}
         if None in workflow.results.values():
             return
-        workflow.input = [{"members": len(workflow.results)}, *({"result": each} for each in workflow.results.values())]
+        workflow.input = [{"members": len(workflow.results)}, *workflow.results.values()]
         if workflow.later_stages:
             await self._await_next_stage(workflow)
         else:
             await self._check(f"{workflow.path}/result", workflow.input)
             self.queues[0].model.workflow = None
+
+    async def _continue_as_wait(self, workflow: WorkflowModel, queue: Queue, receipt: str, value: str) -> dict:
+        """Continue a step as a wait for a signal that has already arrived, and return the step's result."""
+        name = uuid.uuid4().hex
+        await self.client.request("POST", f"{workflow.path}/signals/{name}", {"value": value})
+        nodes = [{"chain": 1}, {"signal": name, "message": {"body": "timed out"}}]
+        for first, node in enumerate(nodes):
+            part = {"receipt": receipt, "first": first, "nodes": [node]}
+            await self.client.request("POST", f"{queue.path}/continue", part)
+        return {"result": f'"{value}"', "signal": name}
 
     async def _check(self, path: str, expected: list[dict]) -> None:
         if (items := (await self.client.request("GET", path))["items"]) != expected:

@@ -53,7 +53,7 @@ class WorkflowModel:
 
     path: str
     later_stages: list[list[Content]]
-    results: dict[int, str | None] = field(default_factory=dict)
+    results: dict[int, dict | None] = field(default_factory=dict)
     """The results of the current stage, by message id."""
     input: list[dict] = field(default_factory=list)
 
