@@ -172,6 +172,8 @@ FUTILE_REDRIVES_LEVEL = 14
 """A redrive stops with a cause if it has found messages, but could move none (`storage.rules.redrive`)."""
 HISTORY_SPACE_LEVEL = 14
 """Histories count towards the space for notes, instead of being limited in number (`storage.work.history`)."""
+THROTTLES_LEVEL = 14
+"""A nack can stop the deliveries of its whole queue for a time (`storage.work.throttles`)."""
 DIGEST_SECRETS_LEVEL = 14
 """An encrypted shard keys the digests of dedup ids and idempotency keys (`storage.work.identifiers`)."""
 BATCH_STARTS_LEVEL = 14

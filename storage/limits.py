@@ -548,8 +548,8 @@ PUSH_TIMEOUT_MS_MAX = 30 * 60 * 1000
 PUSH_CONCURRENCY_MAX = 500
 """Maximum requests in flight to one push target."""
 
-PUSH_PAUSE_MS_MAX = 60 * 60 * 1000
-"""Longest pause that an endpoint can ask for with Retry-After."""
+RETRY_AFTER_MS_MAX = 60 * 60 * 1000
+"""Longest pause that a push endpoint can ask for with Retry-After, and longest throttle that a nack can ask for."""
 
 PUSH_ENDPOINT_BYTES_MAX = 32 * 1024
 """Maximum stored size of the URL, the headers and the secrets of a push target."""

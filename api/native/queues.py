@@ -10,7 +10,7 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.aws.protections import require_protection
 from trimaran.api.aws.sqs.native_settings import attribute_problems
-from trimaran.api.http.fields import Count, Time, describe, ref
+from trimaran.api.http.fields import Count, Id, Time, describe, ref
 from trimaran.api.http.problem import invalid, out_of_range, refused
 from trimaran.api.http.times import timestamp
 from trimaran.api.input.losses import Loss
@@ -43,6 +43,7 @@ from trimaran.storage.operations.queues import (
     QueuePutWhilePaused,
 )
 from trimaran.storage.operations.refusals import QUEUE_EXISTS, SETTINGS_CHANGED, Refused
+from trimaran.storage.records.queues import Throttle
 from trimaran.storage.rights import Right
 from trimaran.storage.settings import SETTINGS, QueueSettings, contradiction, malformed, without_effect
 from trimaran.storage.settings import out_of_range as setting_out_of_range
@@ -132,6 +133,15 @@ class BalanceOut(msgspec.Struct):
     ) = UNSET
 
 
+class ThrottledOut(msgspec.Struct):
+    """A nack with whole_queue has stopped the queue's deliveries for a time."""
+
+    until: Time
+    message_id: Annotated[Id, describe("The message that was nacked.")]
+    consumer: Annotated[str, describe("Its consumer, if that has a name.")] | UnsetType = UNSET
+    reason: Annotated[str, describe("The nack's reason, if your key may read the queue.")] | UnsetType = UNSET
+
+
 class QueueOut(msgspec.Struct, kw_only=True):
     """A queue, with its settings and counts."""
 
@@ -159,6 +169,7 @@ class QueueOut(msgspec.Struct, kw_only=True):
         | UnsetType
     ) = UNSET
     stopped: Annotated[StoppedOut, describe("Why its dead letters stay in it.")] | UnsetType = UNSET
+    throttled: ThrottledOut | UnsetType = UNSET
     active: Annotated[str, describe("The active consumer of a single_active queue.")] | UnsetType = UNSET
     filters: (
         Annotated[list[QueueFilterOut], describe("The consumers' filters. Omitted in lists of queues.")] | UnsetType
@@ -252,12 +263,18 @@ async def pause_queue(call: Call, queue: str) -> Plan[QueuePutOut]:
 
 @action("POST /v1/queues/{queue}/resume", Right.MANAGE, has_owner=True, stores_response=True)
 async def resume_queue(call: Call, queue: str) -> Plan[QueuePutOut]:
-    """Resume a paused queue."""
-    return await _change_settings(call, queue, {"paused": False}, {})
+    """Resume a queue that is paused, or that a consumer has throttled."""
+    return await _change_settings(call, queue, {"paused": False}, {}, ends_throttle=True)
 
 
 async def _change_settings(
-    call: Call, name: str, given: dict[str, Any], expected: dict[str, Any], warnings: Sequence[str] = ()
+    call: Call,
+    name: str,
+    given: dict[str, Any],
+    expected: dict[str, Any],
+    warnings: Sequence[str] = (),
+    *,
+    ends_throttle: bool = False,
 ) -> Plan[QueuePutOut]:
     by_program = call.is_from_program
     info = await call.run(GetQueue(name))
@@ -268,6 +285,8 @@ async def _change_settings(
     require_protection(call.request, "sqs", settings.sqs, info.settings.sqs)
     before = msgspec.structs.replace(info.settings, **expected)
     put = PutQueue(name, settings, instead_of=before, by_program=by_program, declared=[*given] if by_program else [])
+    if ends_throttle and info.throttle is not None:
+        put = msgspec.structs.replace(put, ends_throttle=True)
     finish = partial(_put_out, call, put, warnings)
     if before == info.settings:
         return Plan(put, finish, await _losses(call, info, settings), conflict=SETTINGS_CHANGED)
@@ -348,10 +367,10 @@ async def get_queue(call: Call, queue: str) -> QueueOut:
 async def _shown(call: Call, infos: Sequence[QueueInfo]) -> list[QueueOut]:
     too_new = _too_new(call)
     stopped = await stopped_resources(call.request) if any(each.settings.dead_letter_queue for each in infos) else {}
-    return [_queue(each, too_new, stopped.get(f"queue:{each.queue}")) for each in infos]
+    return [_queue(call, each, too_new, stopped.get(f"queue:{each.queue}")) for each in infos]
 
 
-def _queue(info: QueueInfo, too_new: list[str], stop: Interruption | None) -> QueueOut:
+def _queue(call: Call, info: QueueInfo, too_new: list[str], stop: Interruption | None) -> QueueOut:
     return QueueOut(
         queue=info.queue,
         settings=_settings(info.settings, too_new),
@@ -369,9 +388,15 @@ def _queue(info: QueueInfo, too_new: list[str], stop: Interruption | None) -> Qu
         old_default_retention=info.settings.has_old_default_retention or UNSET,
         dead_letter_queues=info.dead_letter_queues or UNSET,
         stopped=stopped_out(stop),
+        throttled=UNSET if info.throttle is None else _throttled(call, info.queue, info.throttle),
         active=info.active or UNSET,
         filters=[_filter(filter_index) for filter_index in info.filter_indexes] or UNSET,
     )
+
+
+def _throttled(call: Call, queue: str, throttle: Throttle) -> ThrottledOut:
+    reason = throttle.reason if call.grant.may(Right.READ, queue) else ""
+    return ThrottledOut(timestamp(throttle.until_ms), throttle.message_id, throttle.consumer or UNSET, reason or UNSET)
 
 
 def _balance(info: QueueInfoWithLedger) -> BalanceOut:

@@ -16,7 +16,7 @@ waits for its full delay.
 
 import msgspec
 
-from trimaran.storage.limits import PUSH_PAUSE_MS_MAX
+from trimaran.storage.limits import RETRY_AFTER_MS_MAX
 from trimaran.storage.settings import MINUTE_MS
 
 SETTLED_S = 0.5
@@ -68,7 +68,7 @@ class DeferredMessages:
         known = self._entries.pop(message_id, None)
         since_s = started_s if known is None else known.failing_since_s
         failing_ms = round(1000 * (now_s - since_s))
-        deferral_ms_max = MINUTE_MS if has_group else PUSH_PAUSE_MS_MAX
+        deferral_ms_max = MINUTE_MS if has_group else RETRY_AFTER_MS_MAX
         delay_ms = max(backoff_ms, min(failing_ms, deferral_ms_max))
         backoff_end_s = now_s + max(backoff_ms / 1000, SETTLED_S)
         self._entries[message_id] = _Entry(since_s, now_s - started_s, backoff_end_s, now_s + delay_ms / 1000)

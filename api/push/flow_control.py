@@ -21,7 +21,7 @@ from trimaran.api.push.rate_limiter import RateLimiter
 from trimaran.api.push.rate_samples import Request
 from trimaran.api.push.responses import Kind, Result
 from trimaran.api.push.stored_targets import SLOWED
-from trimaran.storage.limits import PUSH_PAUSE_MS_MAX
+from trimaran.storage.limits import RETRY_AFTER_MS_MAX
 from trimaran.storage.records.push import Health, TargetState
 
 ATTEMPT_INTERVAL_S_MIN = 0.5
@@ -62,7 +62,7 @@ class FlowControl:
         self._detector = OutageDetector()
         self.reason = "" if health.reason == SLOWED else health.reason
         """The cause of the last failure; empty after a success."""
-        pause_ms = min(max(0, health.resume_ms - now_ms), PUSH_PAUSE_MS_MAX)
+        pause_ms = min(max(0, health.resume_ms - now_ms), RETRY_AFTER_MS_MAX)
         self.paused_until_s = now_s + pause_ms / 1000
         self.first_attempt_succeeded_s = -math.inf
         """The most recent time at which a message was delivered at its first attempt."""

@@ -3,15 +3,13 @@
 The `reason` text of a result never quotes the URL or the response, because both may contain secrets.
 """
 
-import re
-from datetime import UTC
-from email.utils import parsedate_to_datetime
 from enum import Enum, auto
 from http import HTTPStatus
 
 import msgspec
 
-from trimaran.storage.limits import PUSH_PAUSE_MS_MAX
+from trimaran.common.retry_after import retry_after_s
+from trimaran.storage.limits import RETRY_AFTER_MS_MAX
 
 
 class Kind(Enum):
@@ -54,8 +52,6 @@ OVERLOAD_STATUSES = (429, 502, 503, 504)
 """The statuses that may show an overloaded endpoint. Standard Webhooks recommends slowing down after them."""
 _THROTTLING_STATUSES = (429, 503)
 """The statuses with which an endpoint refuses a request unhandled. For example, nginx's rate limiter uses 503."""
-_ELAPSED_WAIT_MS = 1000
-"""The wait for a Retry-After of zero or in the past. A limiter that rounds down sends zero in its last second."""
 _KINDS = {
     **dict.fromkeys(range(200, 300), Kind.DELIVERED),
     **dict.fromkeys((400, 409, 413, 422), Kind.REJECTED),
@@ -63,7 +59,6 @@ _KINDS = {
     410: Kind.GONE,
 }
 _REASONS = {each.value: f"HTTP {each.value} {each.phrase}" for each in HTTPStatus}
-_SECONDS = re.compile(r"[0-9]+(\.[0-9]+)?", re.ASCII)
 
 
 def result_of(status: int, retry_after: str, now_s: float, date: str = "") -> Result:
@@ -73,28 +68,8 @@ def result_of(status: int, retry_after: str, now_s: float, date: str = "") -> Re
         reason += ": redirects are not followed"
     kind = _KINDS.get(status, Kind.FAILED)
     has_wait = retry_after and kind not in (Kind.DELIVERED, Kind.GONE)
-    wait_ms = _wait_ms(retry_after.strip(), now_s, date) if has_wait else 0
+    wait_s = retry_after_s(retry_after, now_s, date) if has_wait else None
+    wait_ms = round(min(1000 * (wait_s or 0), RETRY_AFTER_MS_MAX))
     if status in _THROTTLING_STATUSES:
         return Result(kind, reason, status, pause_ms=wait_ms)
     return Result(kind, reason, status, delay_ms=wait_ms)
-
-
-def _wait_ms(retry_after: str, now_s: float, date: str) -> int:
-    """Return the wait that a Retry-After header asks for. It is 0 only if the header is invalid."""
-    if _SECONDS.fullmatch(retry_after):
-        wait_s = float(retry_after)
-    elif (at_s := _unix_time(retry_after)) is not None:
-        # The endpoint has computed the time with its own clock, which may differ from this node's.
-        sent_s = _unix_time(date)
-        wait_s = at_s - (now_s if sent_s is None else sent_s)
-    else:
-        return 0
-    return round(max(0, min(1000 * wait_s, PUSH_PAUSE_MS_MAX))) or _ELAPSED_WAIT_MS
-
-
-def _unix_time(http_date: str) -> float | None:
-    try:
-        at = parsedate_to_datetime(http_date)
-        return at.replace(tzinfo=at.tzinfo or UTC).timestamp()
-    except ValueError, OverflowError:
-        return None

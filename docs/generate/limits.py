@@ -117,7 +117,9 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
         "Requests in flight to a target": limits.PUSH_CONCURRENCY_MAX,
         "Timeout of a request": f"{duration(limits.PUSH_TIMEOUT_MS_MIN)} to {duration(limits.PUSH_TIMEOUT_MS_MAX)}",
         "Timeout of a trial request": duration(push.TRIAL_TIMEOUT_MS_MAX),
-        "Pause that an endpoint can ask for with Retry-After": duration(limits.PUSH_PAUSE_MS_MAX),
+        "Pause that an endpoint can ask for with Retry-After, or a nack with `whole_queue`": duration(
+            limits.RETRY_AFTER_MS_MAX
+        ),
         "Characters in the URL": endpoints.URL_CHARACTERS_MAX,
         "Headers": endpoints.HEADERS_MAX,
         "Total size of the headers": size(endpoints.HEADERS_BYTES_MAX),

@@ -9,6 +9,7 @@ from trimaran.storage.levels import (
     OWNERS_LEVEL,
     PUSH_LEVEL,
     RETROACTIVE_DELAY_LEVEL,
+    THROTTLES_LEVEL,
 )
 from trimaran.storage.limits import TAGS_MAX
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
@@ -16,7 +17,7 @@ from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Counts
 from trimaran.storage.records.authorities import Actor
-from trimaran.storage.records.queues import BatchStart, Ledger
+from trimaran.storage.records.queues import BatchStart, Ledger, Throttle
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QUEUE_NAME, QueueSettings, contradiction, level_required, malformed, out_of_range
 from trimaran.storage.subscription_queues import is_subscription_queue
@@ -48,6 +49,8 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
     declared: list[str] = []
     """The settings that a program gives. They become its own even if they have these values already."""
     actor: Actor | None = None
+    ends_throttle: bool = False
+    """Also end the queue's throttle (`storage.work.throttles`)."""
 
     @property
     def is_valid(self) -> bool:
@@ -68,6 +71,7 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
             OWNERS_LEVEL if self.by_program or self.declared else LEVEL_MIN,
             PUSH_LEVEL if any(map(is_subscription_queue, self.resource_names)) else LEVEL_MIN,
             RETROACTIVE_DELAY_LEVEL if self.retroactive_delay else LEVEL_MIN,
+            THROTTLES_LEVEL if self.ends_throttle else LEVEL_MIN,
         )
 
     @property
@@ -143,7 +147,7 @@ class QueuePut(msgspec.Struct, array_like=True, frozen=True, tag=3):
     created: bool
     """Whether the queue is new."""
     changed: bool
-    """Whether its settings changed."""
+    """Whether its settings changed, or its throttle was ended."""
     dead_letter_queue_missing: bool = False
     """Whether its dead-letter queue is configured but does not exist yet."""
 
@@ -194,6 +198,11 @@ class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=32):
         name = self.settings.dead_letter_queue
         return [] if name is None else [name]
 
+    @property
+    def throttle(self) -> Throttle | None:
+        """The reason for which the queue delivers nothing for a time, if a consumer has asked for that."""
+        return None
+
 
 class QueueInfoWithLedger(QueueInfo, frozen=True, tag=290):
     """The settings, counts and ledger of a queue. From level 13."""
@@ -208,12 +217,13 @@ class QueueInfoWithLedger(QueueInfo, frozen=True, tag=290):
 class QueueInfoWithBatch(QueueInfoWithLedger, frozen=True, tag=292):
     """The settings, counts and ledger of a queue, and the start of its latest batch. From level 14.
 
-    A list of queues uses this class only for those that have `dead_copy_queues`.
+    A list of queues uses this class only for those that have `dead_copy_queues` or a `throttle`.
     """
 
     batch_start: BatchStart = msgspec.field(default_factory=BatchStart)
     dead_copy_queues: list[str] = []
     """The dead-letter queues of its subscriptions that have got copies which it could not take."""
+    throttle: Throttle | None = None
 
     @property
     def dead_letter_queues(self) -> list[str]:

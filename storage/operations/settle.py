@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN, THROTTLES_LEVEL
 from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     CHUNK_MESSAGES_MAX,
@@ -97,6 +98,12 @@ class Nack(Command["Settled"], frozen=True, tag=7):
     give_up: bool = False
     """Dead-letter the messages now, regardless of their remaining attempts."""
     traceback: str = ""
+    whole_queue: bool = False
+    """Throttle the queue for `delay_ms` (`storage.work.throttles`), unless all claims are stale."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return THROTTLES_LEVEL if self.whole_queue else LEVEL_MIN
 
     @property
     def is_valid(self) -> bool:

@@ -2,11 +2,12 @@
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import TRANSACTION_MESSAGES_MAX, TRANSACTION_STEPS_MAX
 from trimaran.storage.operations.command import Command, Done, distinct
 from trimaran.storage.operations.messages import CancelMessage
 from trimaran.storage.operations.send import Send, Sent
-from trimaran.storage.operations.settle import Settled, SettleOperation
+from trimaran.storage.operations.settle import Nack, Settled, SettleOperation
 from trimaran.storage.operations.traits import QueueLayout, Scope, send_traits
 from trimaran.storage.rights import Need, Right
 
@@ -62,6 +63,10 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
             and not any(send.keys for send in self.sends)
             and sum(map(count_messages, self.steps)) <= TRANSACTION_MESSAGES_MAX
         )
+
+    @property
+    def level_required_by_values(self) -> int:
+        return max((step.level_required_by_values for step in self.steps if type(step) is Nack), default=LEVEL_MIN)
 
     @property
     def resource_names(self) -> tuple[str, ...]:

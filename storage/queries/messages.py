@@ -32,7 +32,7 @@ from trimaran.storage.queries import final_states
 from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.rules import filter_indexes
-from trimaran.storage.work import tracebacks
+from trimaran.storage.work import throttles, tracebacks
 from trimaran.storage.work.deliveries import fitting, metadata_of
 from trimaran.storage.work.limiters import Limiter
 from trimaran.storage.work.segments import message_sizes
@@ -172,6 +172,8 @@ def _reasons(
         yield Reason("delayed", segment.due_ms)
     if settings.paused:
         yield Reason("paused", 0)
+    if (throttle := throttles.read(state, queue.name)) is not None:
+        yield Reason("throttled", throttle.until_ms, throttle.cause)
     waiting = filter_indexes.count_pending_indexes(state, queue, chunk_id)
     if waiting:
         yield Reason(

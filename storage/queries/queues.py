@@ -34,7 +34,7 @@ from trimaran.storage.queries.background_work import queues_with_background_work
 from trimaran.storage.records import Queue
 from trimaran.storage.roles import split_kind
 from trimaran.storage.rules import filter_indexes
-from trimaran.storage.work import batch_starts, dead_copy_queues, ledgers
+from trimaran.storage.work import batch_starts, dead_copy_queues, ledgers, throttles
 from trimaran.storage.work.limiters import Limiter
 
 OLDEST_LOOKED_AT = 16
@@ -85,6 +85,8 @@ def receivable(state: State, name: str, now_ms: int, receive: Receive | None = N
         if filter_index is None or filter_index.used_ms + FILTER_INDEX_WINDOW_MS // 2 <= now_ms:
             return Receivable(BATCH_MESSAGES_MAX)
         messages = filter_indexes.count_ready(state, queue, filter_index)
+    if messages and throttles.read(state, name) is not None:
+        return Receivable(0)
     if settings.group_concurrency_max and (sweep := find_sweep(state, queue)) and sweep.holds_back(queue):
         return Receivable(0)
     if settings.rate is not None:
@@ -117,6 +119,7 @@ def _with_batch(state: State, queue: Queue, info: QueueInfo) -> QueueInfo:
         **msgspec.structs.asdict(info),
         batch_start=batch_starts.read(state, queue),
         dead_copy_queues=dead_copy_queues.read(state, queue),
+        throttle=throttles.read(state, queue.name),
     )
 
 
@@ -188,7 +191,7 @@ def _list_queues(state: State, query: ListQueues) -> QueueList:
             break
         queue = records.decode_queue(record)
         info = _info(state, queue)
-        if dead_copy_queues.read(state, queue):
+        if dead_copy_queues.read(state, queue) or throttles.read(state, name):
             info = _with_batch(state, queue, info)
         if query.oldest:
             oldest_ms, read_bytes = _oldest(state, queue)

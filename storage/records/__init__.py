@@ -16,6 +16,7 @@ types may not, because stores of older releases are decoded with them.
     Vn NAME              Ledger     a queue's moves, which complete its counts to a balance
     VB NAME              BatchStart a queue's failures before its latest batch
     VD NAME              list[str]  the queues that hold copies which a queue could not take
+    VT NAME              Throttle   until when a queue delivers nothing, at a consumer's request
     Vu NAME              TopicCounts  the messages of a topic that no queue has stored
     Vo NUMBER CHUNK      Origin     where the messages of a chunk were first sent, if they arrived by a move
     r NUMBER RANK (PLACE) CHUNK  -  a ready mark: the chunk with the first such key is received next (see below)
@@ -149,6 +150,7 @@ Timers by kind:
     j (NAME)         plan the schedules from NAME on again, after the wall clock has jumped backwards
     r (INDEX KEY)    continue to build `Vd`, and then to apply the deletion at INDEX to the references from KEY on
     s NUMBER         continue to apply changed limits to the queue's messages
+    t NAME           end the queue's throttle
 
 Invariants, checked by the model test after every step:
 
@@ -166,6 +168,7 @@ Invariants, checked by the model test after every step:
     `A` = the number of access keys, and the number of admin keys without a trust
     a queue's histories = its `Y` keys, each of which has its `y`;  a timer for them exists if there are any
     every `N` with an ID has the `y` of its chunk;  a queue's notes_bytes = the total size of its Note records
+    a timer `t` exists for exactly the `until_ms` of each `VT`
     every `B` has its chunk;  a timer `E` exists for exactly their `check_ms`
     `e` exists for exactly the chunks, under their `index`;  every chunk has at least one segment
 """

@@ -4,7 +4,7 @@ from typing import Literal
 
 import msgspec
 
-from trimaran.storage.instants import Since
+from trimaran.storage.instants import Instant, Since
 from trimaran.storage.settings import QueueSettings, Rate
 
 
@@ -283,6 +283,21 @@ class RateWindow(msgspec.Struct, array_like=True):
     slots: list[RateSlot]
 
 
+class Throttle(msgspec.Struct, array_like=True, frozen=True):
+    """A queue delivers nothing until `until_ms`. Written from level 14 on (`storage.work.throttles`)."""
+
+    until_ms: Instant
+    message_id: int
+    """The message whose nack has set `until_ms`."""
+    consumer: str
+    reason: str
+
+    @property
+    def cause(self) -> str:
+        """Say who has asked. This omits the reason, which only readers of the queue may see."""
+        return f"{self.consumer or 'an unnamed consumer'} has asked for that with message {self.message_id}"
+
+
 class Sweep(msgspec.Struct, array_like=True):
     """Changed limits have yet to be applied to the chunks from `next_id` to below `end_id`. Written from level 13 on.
 
@@ -322,6 +337,7 @@ decode_losses = msgspec.msgpack.Decoder(Losses).decode
 decode_used_ids = msgspec.msgpack.Decoder(UsedIds).decode
 decode_group = msgspec.msgpack.Decoder(Group).decode
 decode_rate_window = msgspec.msgpack.Decoder(RateWindow).decode
+decode_throttle = msgspec.msgpack.Decoder(Throttle).decode
 decode_sweep = msgspec.msgpack.Decoder(Sweep).decode
 decode_dedup = msgspec.msgpack.Decoder(Dedup).decode
 decode_moved_dedup = msgspec.msgpack.Decoder(MovedDedup).decode

@@ -50,6 +50,7 @@ from trimaran.storage.work import (
     ledgers,
     limiters,
     owners,
+    throttles,
     usage,
     used_ids,
 )
@@ -64,7 +65,10 @@ def apply(work: UnitOfWork, operation: QueueOperation) -> Outcome:
         return Refused(MANAGED_BY_SNS)
     match operation:
         case PutQueue():
-            return put_queue(work, operation)
+            outcome = put_queue(work, operation)
+            if operation.ends_throttle and isinstance(outcome, QueuePut) and throttles.end(work, operation.queue):
+                return msgspec.structs.replace(outcome, changed=True)
+            return outcome
         case DeleteQueue():
             return delete_queue(work, operation)
         case PurgeQueue():
@@ -212,6 +216,7 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
     ledgers.forget(work.state, queue)
     batch_starts.forget(work.state, queue)
     dead_copy_queues.forget(work.state, queue)
+    throttles.end(work, name)
     update_index(work.state, references_of(queue), {})
     unlink(work, name)
     queue_deleted(work, name)

@@ -21,7 +21,7 @@ from trimaran.storage.operations.refusals import (
 from trimaran.storage.records import FilterIndex, Queue
 from trimaran.storage.rules import backlog, filter_indexes
 from trimaran.storage.rules.registrations import record_seen
-from trimaran.storage.work import activity, bitmaps, groups, history, limiters, rates
+from trimaran.storage.work import activity, bitmaps, groups, history, limiters, rates, throttles
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.deliveries import delivery, fitting
 from trimaran.storage.work.ranks import next_round
@@ -103,6 +103,8 @@ def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Ref
     wanted = operation.messages_max if has_backlogs or not operation.others else 1
     if limiter is not None or settings.concurrency_max:
         wanted = min(wanted, _allowance(queue, limiter))
+    if throttles.read(work.state, queue.name) is not None:
+        wanted, has_backlogs = 0, False
     bytes_max = min(operation.bytes_max or RECEIVE_BYTES_MAX, RECEIVE_BYTES_MAX, work.receive_bytes_left)
     progress = _Progress(operation, until_ms, wanted, bytes_max, filter_index, 0 if sweep is None else sweep.end_id)
     _take_all(work, queue, progress)

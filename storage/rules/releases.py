@@ -1,7 +1,7 @@
 """Releasing messages from a lease, and expiring them. All functions here require the messages' chunk to be open."""
 
 from trimaran.storage.levels import DEFAULT_BACKOFF_LEVEL, KEEP_DEAD_LEVEL
-from trimaran.storage.limits import EXPIRED_MOVES_MAX
+from trimaran.storage.limits import EXPIRED_MOVES_MAX, RETRY_AFTER_MS_MAX
 from trimaran.storage.operations.settle import Nack
 from trimaran.storage.records import DEAD, Segment
 from trimaran.storage.rules.dead_letters import EXPIRED, expired_before, keep_dead, move_to_dead_letters
@@ -18,6 +18,8 @@ It has no jitter, so that messages that have failed together stay in one segment
 
 def nack_delay_ms(chunk: OpenChunk, segment: Segment, nack: Nack) -> int:
     """Return how long nacked messages wait."""
+    if nack.whole_queue and nack.delay_ms <= RETRY_AFTER_MS_MAX:
+        return 0  # they wait with their queue, so that they are delivered as soon as an operator resumes it
     backoff = chunk.queue.settings.backoff
     if chunk.work.level >= DEFAULT_BACKOFF_LEVEL:
         # A delay of one millisecond only says that a handler has run, so that no rate limit refunds the delivery.

@@ -14,7 +14,7 @@ from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack, Settled
 from trimaran.storage.records import DEAD, Queue, Segment
 from trimaran.storage.rules.releases import nack_delay_ms, release
-from trimaran.storage.work import activity, forwards, history, limiters
+from trimaran.storage.work import activity, forwards, history, limiters, throttles
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.segments import isolate
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -139,9 +139,11 @@ def _settle_segment(work: UnitOfWork, chunk: OpenChunk, operation: Ack | Nack | 
         case Nack():
             if segment.token < 0:
                 return  # the lease has already ended
+            if operation.whole_queue:
+                throttles.begin(work, operation, chunk.id + segment.first, segment.consumer)
             if operation.unseen:
                 # A consumer that asks for a delay has tried the work, and may have called the protected service.
-                if operation.delay_ms <= 0:
+                if operation.delay_ms <= 0 and not operation.whole_queue:
                     _refund(work, chunk, segment)
                 _forget_attempt(segment)
             else:

@@ -25,7 +25,7 @@ from trimaran.storage.rules.topic_dedup import topic_dedups_due
 from trimaran.storage.rules.workflows.cleanup import catalog_due
 from trimaran.storage.rules.workflows.enqueuing import unblock
 from trimaran.storage.rules.workflows.progress import workflow_due
-from trimaran.storage.work import activity, calendar_time, history, identifiers, lanes, lifetimes
+from trimaran.storage.work import activity, calendar_time, history, identifiers, lanes, lifetimes, throttles
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.segments import is_scheduled
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -93,6 +93,8 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
             return references_due(work, subject, steps_max)
         case keys.TIMER_NAME:
             free_name(work, subject.decode())
+        case keys.TIMER_THROTTLE:
+            throttles.end(work, subject.decode())
         case keys.TIMER_DEDUP:
             return dedups_due(work, keys.read_u32(subject), steps_max)
         case keys.TIMER_TOPIC_DEDUP:

@@ -161,7 +161,7 @@ def scripts() -> list[Script]:
     cases += (_ledgers, _batch_starts, _combined_publishes)
     cases += (_unlimited_retention, _used_ids)
     cases += (_workflow_digests, _declined_backups)
-    cases += (_rate_windows, _changed_limits)
+    cases += (_rate_windows, _changed_limits, _throttles)
     cases += (_references,)
     cases += (_history_space, _digest_secrets)
     return [case().script for case in cases]
@@ -1156,6 +1156,25 @@ def _recreated_topic() -> Writer:
     for _ in range(2):
         log.do(topics.PutTopic("t"), Publish("t", 1, targets=[]), topics.DeleteTopic("t"))
     log.do(topics.PutTopic("t"))
+    return log
+
+
+def _throttles() -> Writer:
+    log = Writer("throttles that are extended, outlast a purge, and end by time, by a resume and by a deletion")
+    log.do(RaiseLevel(14))
+    log.queue("q")
+    log.send("q", 6)
+    log.do(Receive("q", 4, 60_000, 1, consumer="worker"))
+    for message_id, delay_ms in ((1, 0), (2, 5000), (3, 2000), (3, 9000)):
+        log.do(Nack("q", [Claim(1, message_id, 1)], delay_ms, "429", unseen=True, whole_queue=True))
+    log.do(Receive("q", 1, 60_000, 2))
+    log.after(5000)
+    log.do(Nack("q", [Claim(1, 4, 1)], 7_200_000, whole_queue=True), queues.PurgeQueue("q"))
+    log.send("q")
+    log.do(Receive("q", 1, 60_000, 3))
+    log.do(queues.PutQueue("q", QueueSettings(), ends_throttle=True), Receive("q", 1, 60_000, 4))
+    log.do(Nack("q", [Claim(4, 7, 1)], 5000, whole_queue=True))
+    log.do(queues.DeleteQueue("q"))
     return log
 
 

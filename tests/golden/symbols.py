@@ -106,6 +106,7 @@ STORED = {
     "record: ledger": records.queues.Ledger,
     "record: digest secrets": records.key_record.DigestSecrets,
     "record: batch start": records.queues.BatchStart,
+    "record: throttle": records.queues.Throttle,
     "record: topic counts": records.topics.TopicCounts,
     "record: used ids": records.queues.UsedIds,
     "record: chunk": records.Chunk,

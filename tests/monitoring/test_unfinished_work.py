@@ -7,7 +7,7 @@ import pytest
 from tests.monitoring import healthy, incidents
 from trimaran.cli.main import run
 from trimaran.storage.queries.stuck import WINDOW
-from trimaran.tasks import App
+from trimaran.tasks import App, RetryLater
 from trimaran.testing import InMemoryCluster
 
 MINUTE = 60
@@ -188,3 +188,20 @@ def test_evictions_are_reported_if_they_continue(stage, losses_at, lost, acked, 
         # The extra second keeps the samples off the limit of an hour, where the two clocks can disagree.
         stage.step(10 * MINUTE + 1)
     assert reported == reported_at
+
+
+def test_throttle_is_a_note_unless_throttles_never_cease(stage):
+    queue = stage.client.queue("q").create()
+    queue.send_batch([1, 2])
+
+    def throttle_for_an_hour():
+        with queue.receive_batch(max_messages=1)[0]:
+            raise RetryLater(3600, whole_queue=True)
+        stage.advance(50 * MINUTE, 25 * MINUTE)
+
+    throttle_for_an_hour()
+    assert [each["code"] for each in stage.client.request("GET", "/v1/problems")["problems"]] == ["queue-throttled"]
+    assert "trimaran_problem_seconds{" not in stage.scrape()
+    stage.advance(11 * MINUTE, 11 * MINUTE)
+    throttle_for_an_hour()
+    assert "it is throttled until" in stage.problems()["q", "queue-waits"]["what"]

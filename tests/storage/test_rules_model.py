@@ -386,6 +386,12 @@ class AllRules(ModelComparison):
         if self.model.level >= 10 and self.model.queues:
             self.add(1, RetryNow(data.draw(st.sampled_from(sorted(self.model.queues))), [(first, count)]), more=more)
 
+    @rule(delay_ms=st.sampled_from([0, 500, 5000]), unseen=st.booleans(), more=MORE, data=st.data())
+    def throttle(self, delay_ms: int, unseen: bool, more: bool, data: st.DataObject) -> None:
+        if self.model.level >= 14 and (held := self.held()):
+            queue, claim = data.draw(st.sampled_from(held))
+            self.add(1, Nack(queue, [self.part(claim, data)], delay_ms, unseen=unseen, whole_queue=True), more=more)
+
     @rule(queue=QUEUES, runs=RUNS, window_ms=st.sampled_from([1, 5000]), more=MORE)
     def send_with_a_dedup_window(self, queue: str, runs: Runs, window_ms: int, more: bool) -> None:
         if self.model.level >= 10:

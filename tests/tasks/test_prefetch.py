@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.waiting import eventually
-from trimaran.tasks import App, worker
+from trimaran.tasks import App, RetryLater, worker
 from trimaran.testing import InMemoryCluster
 
 pytestmark = pytest.mark.slow
@@ -35,3 +35,29 @@ async def test_prefetched_tasks_behind_long_ones_are_released(monkeypatch: pytes
         monkeypatch.setattr(worker, "PREFETCH_WINDOW_S", 0)
         await eventually(lambda: stands(5, worker.CONCURRENCY), "they are for other workers")
         assert [each["attempts"] for each in await queue.peek() if each["state"] == "ready"] == [0] * 5
+
+
+async def test_prefetched_tasks_do_not_run_after_one_has_throttled_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(worker, "PREFETCH_WINDOW_S", 3600)
+    app, calls, is_banned = App(), [], asyncio.Event()
+
+    @app.task(attempts=1)
+    async def call_api(number: int) -> None:
+        if number >= 50 and len(calls) < worker.CONCURRENCY:
+            await is_banned.wait()
+            calls.append(number)
+            raise RetryLater("600", whole_queue=True)
+
+    async def has(**counts: int) -> bool:
+        return counts.items() <= (await client.queue("tasks").info()).items()
+
+    async with InMemoryCluster(app) as client:
+        await asyncio.gather(*map(call_api.aenqueue, range(50)))
+        await eventually(lambda: has(backlog=0), "the first ones are done")
+        await asyncio.gather(*map(call_api.aenqueue, range(50, 80)))
+        await eventually(lambda: has(leased=30), "twenty are fetched ahead")
+        is_banned.set()
+        await client.run_until_idle()
+        assert (await has(ready=30), len(calls)) == (True, worker.CONCURRENCY)
+        await client.run_until_idle(delayed=True)
+        assert await has(backlog=0, dead=0)

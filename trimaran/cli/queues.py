@@ -66,6 +66,8 @@ def _print_queues(found: list[QueueOut]) -> None:
     print_table(columns, rows, numbers=columns[1:-1], empty=empty)
     if paused := [queue["queue"] for queue in found if queue["settings"]["paused"]]:
         print_stderr(f"paused: {printable(', '.join(paused))}")
+    if throttled := [queue["queue"] for queue in found if "throttled" in queue]:
+        print_stderr(f"throttled: {printable(', '.join(throttled))}")
 
 
 @queues.command
@@ -165,7 +167,7 @@ def pause(client: Client, queue: Queue, /) -> Result:
 @queues.command
 @runner
 def resume(client: Client, queue: Queue, /) -> Result:
-    """Resume the deliveries of a paused queue.
+    """Resume the deliveries of a queue that is paused, or that a consumer has throttled.
 
     ```
     trimaran queues resume orders

@@ -2,7 +2,8 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, Protocol
 
 from trimaran.client.leases import LeasedMessage, Leases, SourceQueue
@@ -13,11 +14,14 @@ RELEASE_TIMEOUT_S = 5.0
 
 
 class RunningSubscription(Protocol):
-    """The part of `Subscription` that is needed to close a client."""
+    """The part of `Subscription` that is needed to close a client, and to throttle a queue."""
 
     @property
     def on_stop(self) -> Callable[[Exception | None], None]:
         """Notifies the subscription's owner that it has stopped."""
+
+    def withdraw(self, queue: str) -> Sequence[LeasedMessage]:
+        """Take the messages of this queue that have not started out of the owner's buffer."""
 
     async def stop(self) -> None:
         """Stop delivering."""
@@ -32,6 +36,8 @@ class BaseClient:
         self.subscriptions: set[RunningSubscription] = set()
         self.topic_subscriptions: dict[str, dict[str, dict[str, Any]]] = defaultdict(dict)
         """Internal: the subscriptions to topics that this client has made, by topic and name."""
+        self.set_aside: dict[str, list[LeasedMessage]] = {}
+        """Internal: for each queue in a `throttling` block, the messages that must not start."""
         self._cleanups: set[asyncio.Task[None]] = set()
         self._overdue: set[asyncio.Task[None]] = set()
         """The tasks in `_cleanups` that a call of `release` gave up waiting for. Later calls do not wait for them."""
@@ -52,6 +58,24 @@ class BaseClient:
                 held[message.queue].append(message.receipt)
         for queue, receipts in held.items():
             self.run_cleanup(queue.release(receipts))
+
+    @contextmanager
+    def throttling(self, queue: str) -> Iterator[None]:
+        """Internal: start no prefetched or arriving message of a queue while the block throttles it.
+
+        They are released only after the block. Until then, the cluster would deliver them to other consumers.
+        """
+        kept = self.set_aside[queue] = self.withdraw(queue)
+        try:
+            yield
+        finally:
+            if self.set_aside.get(queue) is kept:  # Otherwise a later block has taken over.
+                del self.set_aside[queue]
+            self.start_release(kept + self.withdraw(queue))
+
+    def withdraw(self, queue: str) -> list[LeasedMessage]:
+        """Internal: take a queue's prefetched messages out of the buffers. The caller must release them."""
+        return [*subscription.withdraw(queue) for subscription in self.subscriptions]
 
     def run_cleanup(self, work: Coroutine[Any, Any, None]) -> None:
         """Internal: run `work`, a coroutine that releases messages, in the background.

@@ -292,7 +292,7 @@ class Queue[T]:
         LOOP.run(self.core.pause())
 
     def resume(self) -> None:
-        """Resume deliveries after `pause`."""
+        """Resume deliveries after `pause`, or end a throttle that `RetryLater` has asked for."""
         LOOP.run(self.core.resume())
 
     def retry_now(self) -> int:

@@ -12,9 +12,11 @@
 """
 
 import re
-from typing import Any, Literal
+from datetime import UTC, datetime
+from typing import Any, Literal, cast
 
 from trimaran.client.options import Duration
+from trimaran.common.retry_after import retry_after_s
 
 
 class TrimaranError(Exception):
@@ -71,13 +73,19 @@ class RetryLater(Exception):
     """Raise this in a task or a `with message:` block to postpone the message without counting a failed attempt.
 
     Args:
-        delay: How long to wait before the message is delivered again.
+        delay: How long to wait before the message is delivered again. It may be the text of a Retry-After header.
         reason: Text for the message's history.
+        whole_queue: Throttle the queue, as after a 429: no consumer gets a message during the delay, for at most an
+            hour. This client also returns the messages that it has prefetched.
     """
 
-    def __init__(self, delay: Duration = 0, reason: str = "") -> None:
+    def __init__(self, delay: Duration | str = 0, reason: str = "", *, whole_queue: bool = False) -> None:
         super().__init__(reason or "postponed by the consumer")
-        self.delay = delay
+        if isinstance(delay, str):
+            # An invalid text is kept. It is reported when the message is settled, like any other invalid delay.
+            delay = retry_after_s(delay, datetime.now(UTC).timestamp()) or delay
+        self.delay = cast("Duration", delay)
+        self.whole_queue = whole_queue
 
 
 class DeadLetter(Exception):

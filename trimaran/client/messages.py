@@ -343,7 +343,16 @@ class AsyncMessage[T](BaseMessage[T]):
     async def _postpone(self, request: RetryLater) -> None:
         # A rate limit refunds a message that returns without a delay. But this handler has run, and may have called the
         # service that the limit protects.
-        await self.release(str(request), delay=0.001 if delay_ms_of(request.delay) == 0 else request.delay)
+        delay_ms = delay_ms_of(request.delay)
+        delay = 0.001 if delay_ms == 0 else request.delay
+        if not request.whole_queue or delay_ms is None:
+            return await self.release(str(request), delay=delay)
+        with self.queue.client.throttling(self.queue.name):
+            try:
+                await self._nack_with_delay(str(request), delay, {"failed": False, "whole_queue": True})
+            except APIError as rejection:  # The cluster's upgrade may not be finished.
+                await self.release(str(request), delay=delay)
+                log.warning("postponed only %r, and not the whole queue %s: %s", self, self.queue.name, rejection)
 
     def _enter(self) -> None:
         if self.starts_span:

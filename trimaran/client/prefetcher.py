@@ -156,7 +156,10 @@ class Prefetcher:
             params = worker_params(self.name, lease or self._lease, self._grace_s)
             deliver = partial(self._on_messages, queue)
             on_presence = partial(self._on_presence, queue)
-            self._subscriptions[queue] = Subscription(queue, params, deliver, self._on_stop, on_presence)
+            take_back = partial(self._take_back, queue)
+            self._subscriptions[queue] = Subscription(
+                queue, params, deliver, self._on_stop, on_presence, take_back=take_back
+            )
             self._subscriptions[queue].start()
         self._queues.insert(0, queue)
         self._changed.set()
@@ -375,13 +378,16 @@ class Prefetcher:
 
     def _give_up(self, queue: AsyncQueue[str]) -> None:
         """Stop the work on a queue's messages as far as possible, because other consumers may be about to get them."""
-        buffered = [each for each in _of_queue(self._fetched, queue) if self._fetched.pop(each.receipt, None)]
+        buffered = self._take_back(queue)
         stopped = [each for each in _of_queue(self._unsettled, queue) if each.is_held and self._can_stop(each)]
         # If the messages are still leased, releasing them keeps this delivery from counting as an attempt.
         queue.client.start_release([*buffered, *stopped])
         for message in stopped:
             message.mark_lost("the connection to the cluster broke, and could not be restored in time")
+
+    def _take_back(self, queue: AsyncQueue[str]) -> list[AsyncMessage[str]]:
         self._changed.set()
+        return [each for each in _of_queue(self._fetched, queue) if self._fetched.pop(each.receipt, None)]
 
     def _on_stop(self, error: Exception | None) -> None:
         self._error = self._error or error

@@ -185,6 +185,8 @@ class QueueWatch:
             return ""
         if info["settings"]["paused"]:
             return "the queue is paused"
+        if "throttled" in info:
+            return f"the queue is throttled until {info['throttled']['until']}"
         if info["ready"] and now_s() - self._delivered_s < IDLE_S:
             return ""
         try:

@@ -366,7 +366,7 @@ class AsyncQueue[T](BaseQueue[T], Portable):
         await self.post("pause")
 
     async def resume(self) -> None:
-        """Resume deliveries after `pause`."""
+        """Resume deliveries after `pause`, or end a throttle that `RetryLater` has asked for."""
         await self.post("resume")
 
     async def retry_now(self) -> int:

@@ -35,7 +35,7 @@ class Receiver[T]:
         self._queue = queue
         self._prefetch = prefetch
         params = params | {"one_per_group": False}  # `_release_successors` keeps each group in order
-        self._subscription = Subscription(queue, params, self._on_messages, self._on_stop)
+        self._subscription = Subscription(queue, params, self._on_messages, self._on_stop, take_back=self._take_back)
         self._fetched: deque[AsyncMessage[T]] = deque()
         self._acks: set[asyncio.Future[bool | None]] = set()
         self._changed = asyncio.Event()
@@ -93,7 +93,7 @@ class Receiver[T]:
                     break
                 message = self._fetched.popleft()
             except IndexError:
-                # `_check_away` has released the last message on another thread.
+                # `_take_back` has removed the last message on another thread.
                 break
             if message.is_held:
                 if self._fetched:  # The next message can be processed while this one's ack is in flight.
@@ -147,11 +147,15 @@ class Receiver[T]:
         self._subscription.set_credit(0)
         # Release the buffered messages, unless the application has asked for a buffer with a larger prefetch.
         if self._prefetch == 1:
-            unseen = []
-            with suppress(IndexError):  # Another thread may take the oldest message meanwhile.
-                while True:
-                    unseen.append(self._fetched.pop())
-            self._queue.client.start_release(unseen)
+            self._queue.client.start_release(self._take_back())
+
+    def _take_back(self) -> list[AsyncMessage[T]]:
+        unseen = []
+        with suppress(IndexError):  # Another thread may take the oldest message meanwhile.
+            while True:
+                unseen.append(self._fetched.pop())
+        self._changed.set()
+        return unseen
 
     def _on_stop(self, error: Exception | None) -> None:
         self._error = error

@@ -55,6 +55,8 @@ class Subscription[T]:
             credit is then 0, and `set_credit` starts it again.
         on_presence: With `return_after_ms`, called with False when the node may have started that grace period, and
             with True when a node has accepted the subscription.
+        take_back: Empties the owner's buffer of this queue's messages, and returns them. It is also called after
+            deliveries were kept from the owner, which must then check its credit again.
     """
 
     def __init__(
@@ -64,6 +66,8 @@ class Subscription[T]:
         deliver: Callable[[list[AsyncMessage[T]]], None],
         on_stop: Callable[[Exception | None], None],
         on_presence: Callable[[bool], None] = lambda is_present: None,
+        *,
+        take_back: Callable[[], list[AsyncMessage[T]]] = list,
     ) -> None:
         self._queue = queue
         self._requested = params
@@ -71,6 +75,7 @@ class Subscription[T]:
         """`_requested`, and the queue's lease as of the latest start if no other was requested."""
         self._deliver = deliver
         self.on_stop = on_stop
+        self._take_back = take_back
         self._on_presence = on_presence
         self._stays_subscribed = "return_after_ms" in params
         self._accepted: tuple[Stream, int] | None = None
@@ -121,7 +126,11 @@ class Subscription[T]:
     async def poll(self, count: int) -> list[AsyncMessage[T]]:
         """Receive up to `count` messages without waiting, regardless of the credit."""
         response = await self._queue._receive(self._poll_params(count, 0))
-        return messages_of(self._queue, response, self._params["lease_ms"])
+        return self._startable(response)
+
+    def withdraw(self, queue: str) -> list[AsyncMessage[T]]:
+        """Take the messages of this queue that have not started out of the owner's buffer."""
+        return self._take_back() if queue == self._queue.name else []
 
     async def stop(self) -> None:
         """Stop delivering. Messages that were on their way are released, and `BaseClient.release` waits for that."""
@@ -270,4 +279,13 @@ class Subscription[T]:
     def _add(self, response: Response) -> None:
         if items := response.document["messages"]:
             self.credit = max(0, self.credit - len(items))
-            self._deliver(messages_of(self._queue, response, self._params["lease_ms"]))
+            if messages := self._startable(response):
+                self._deliver(messages)
+
+    def _startable(self, response: Response) -> list[AsyncMessage[T]]:
+        """Return the messages that have arrived, unless this client is throttling their queue."""
+        messages = messages_of(self._queue, response, self._params["lease_ms"])
+        if (kept := self._queue.client.set_aside.get(self._queue.name)) is None:
+            return messages
+        kept.extend(messages)
+        return []

@@ -9,6 +9,7 @@ process sends these events to the worker process:
   task process, `stack` is added to the traceback of the failure.
 - `("returned",)` when the function has ended.
 - `("waiting",)` if the task is a step of a workflow, and the cluster cannot accept the step's result yet.
+- `("throttled",)` if the task has throttled its queue, so that the worker process returns its prefetched tasks.
 - `("ended", name, outcome, duration_s, is_reusable)` when all the work for this task is done.
 
 If the task process dies or exceeds `limit_s`, the worker process records the task's failure.
@@ -176,6 +177,9 @@ class TaskProcesses:
                     limit_s = None
                 case ("waiting",):
                     self._on_wait(message)
+                case ("throttled",):
+                    client = message.queue.client
+                    client.start_release(client.withdraw(message.queue.name))
                 case ("exited", code):
                     return ChildProcessError(f"{PROCESS_ENDED}{describe_exit(code)}")
                 case _:
@@ -222,6 +226,8 @@ class _Runner(LocalRunner):
 
     def report(self, execution: Execution, duration_s: float) -> None:
         self.duration_s = duration_s
+        if isinstance(execution.error, RetryLater) and execution.error.whole_queue:
+            self._parent.send("throttled")
         super().report(execution, duration_s)
 
     def on_wait(self, message: AsyncMessage[str]) -> None:

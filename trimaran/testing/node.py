@@ -34,6 +34,7 @@ from trimaran.storage.lookup import find_queue, segments_after, state_of
 from trimaran.storage.operations.settle import Claim, Extend
 from trimaran.storage.records import Chunk, Segment
 from trimaran.storage.records.workflows import blocked_prefix
+from trimaran.storage.work import throttles
 from trimaran.storage.work.workflows import find_content, read_node, read_workflow
 from trimaran.tasks.workflows.fallback.messages import is_control_group
 from trimaran.testing.clocks import Clock, keep_loop_running
@@ -103,11 +104,16 @@ class _Shard(ShardClient):
         return read_calendar(self._store).date_by_age(self._replica.parts.clock.now_ms())
 
     def is_idle(self, queues: Sequence[str]) -> bool:
-        """Whether no message in these queues is ready or leased, and no blocked step is about to be enqueued."""
+        """Whether no message in these queues is leased or can be, and no blocked step is about to be enqueued."""
         self._run_due()
         if any(map(self._fits_blocked_step, queues)):
             return False
-        return all(state_of(segment) in ("delayed", "dead") for *_, segment in self._segments(queues))
+        throttled = self._throttle_ends_ms(queues)
+        states = ((name, state_of(segment)) for name, *_, segment in self._segments(queues))
+        return not any(state == "leased" or (state == "ready" and name not in throttled) for name, state in states)
+
+    def _throttle_ends_ms(self, queues: Sequence[str]) -> dict[str, int]:
+        return {name: found.until_ms for name in queues if (found := throttles.read(self._store, name)) is not None}
 
     def _fits_blocked_step(self, name: str) -> bool:
         store = self._store
@@ -119,7 +125,7 @@ class _Shard(ShardClient):
         return message is None or queue.has_capacity(1, message.blocks[0].size)
 
     def next_due_s(self, queues: Sequence[str]) -> float | None:
-        """Return the time until the first delayed message in these queues is due, or None if there is none.
+        """Return the time until the first delay or throttle in these queues ends, or None if there is none.
 
         The waiting messages of a workflow's group do not count, because a failed member keeps them waiting.
         """
@@ -128,6 +134,7 @@ class _Shard(ShardClient):
             for _, _, chunk, segment in self._segments(queues)
             if state_of(segment) == "delayed" and not (chunk.extras and is_control_group(chunk.extras.group))
         ]
+        times += self._throttle_ends_ms(queues).values()
         return max(1, min(times) - self._replica.parts.clock.now_ms()) / 1000 if times else None
 
     def _expiring(self, queues: Sequence[str], duration_ms: int) -> list[tuple[str, Claim]]:

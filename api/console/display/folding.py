@@ -24,6 +24,7 @@ _TITLES = {
     "message-overdue": ("queues have a message that does not finish", ""),
     "lease-old": ("queues have an old lease", ""),
     "messages-lost": ("queues are losing messages", ""),
+    "queue-throttled": ("queues are throttled", "/console/queues?only=throttled"),
     "backlog-expected": ("queues have an expected backlog", "/console/queues?only=busy&sort=oldest&down=1"),
     "losses-expected": ("queues have expected losses", ""),
     "schedule-skipping": ("schedules skip their runs", "/console/schedules"),

@@ -85,6 +85,7 @@ _REASONS = {
     "delayed": "It is delayed until {until}",
     "unindexed": "It is waiting to be matched against the consumer filters: {detail}",
     "paused": "The queue is paused.",
+    "throttled": "The queue is throttled until {until}: {detail}",
     "queue_concurrency": "The queue's concurrency limit is reached: {detail}",
     "queue_rate": "The queue is rate-limited until {until}",
     "single_active": "Only the single active consumer, {detail}, can receive from this queue",

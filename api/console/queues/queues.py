@@ -42,6 +42,7 @@ KINDS: dict[str, tuple[str, Callable[[Queues, QueueInfo], object]]] = {
     "idle": ("ready, but none leased", lambda queues, queue: queues.count(queue, "ready") and not queue.leased),
     "dead": ("with dead letters", SORTS["dead"]),
     "paused": ("paused", lambda _, queue: queue.settings.paused),
+    "throttled": ("throttled", lambda _, queue: queue.throttle),
 }
 
 

@@ -77,6 +77,13 @@ class NackIn(RequestBody):
     traceback: Annotated[
         str, describe(f"The failure's traceback. Only its last {TRACEBACK_BYTES_MAX} bytes are stored.")
     ] = ""
+    whole_queue: Annotated[
+        bool,
+        describe(
+            "Throttle the queue: it delivers nothing for delay_ms, but for at most an hour. "
+            "A stale receipt throttles nothing. From level 14 on."
+        ),
+    ] = False
 
     def without_free_text(self) -> NackIn:
         """Omit the reason and the traceback."""
@@ -157,6 +164,8 @@ def check_nack(params: NackIn, place: str) -> None:
     """Raise `Problem` if the nack's fields contradict each other."""
     if params.give_up and not params.failed:
         raise invalid(f"{place}.give_up", "cannot be combined with failed: false", "Omit one of them.")
+    if params.whole_queue and params.delay_ms is UNSET:
+        raise invalid(f"{place}.whole_queue", "needs delay_ms", "Give the time for which the queue must wait.")
 
 
 def nack_of(queue: str, params: NackIn, claims: list[Claim]) -> Nack:
@@ -165,7 +174,8 @@ def nack_of(queue: str, params: NackIn, claims: list[Claim]) -> Nack:
     reason = params.reason[:REASON_BYTES_MAX].encode()[:REASON_BYTES_MAX].decode(errors="ignore")
     size = min(TRACEBACK_BYTES_MAX, TRACEBACK_BATCH_BYTES_MAX // max(1, sum(claim.count for claim in claims)))
     traceback = params.traceback[-size:].encode()[-size:].decode(errors="ignore")
-    return Nack(queue, claims, delay_ms, reason, unseen=not params.failed, give_up=params.give_up, traceback=traceback)
+    flags = {"unseen": not params.failed, "give_up": params.give_up, "whole_queue": params.whole_queue}
+    return Nack(queue, claims, delay_ms, reason, traceback=traceback, **flags)
 
 
 async def extend_leases(request: web.Request) -> web.Response:

@@ -10,7 +10,7 @@ from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.operations.stuck import RAN_AHEAD, SKIPPING, FailingSchedule, StuckMessage
-from trimaran.storage.records.queues import Losses
+from trimaran.storage.records.queues import Losses, Throttle
 from trimaran.storage.records.tasks import DESTINATION_DELETED
 
 
@@ -29,6 +29,8 @@ def backlog(queue: QueueInfo, related: Finding | None, *, has_acks: bool) -> Fin
         return report(f"{what}: the endpoint of its push target accepts them too slowly", is_slowed=True)
     if settings.paused:
         return report(f"{what}: it is paused", is_paused=True)
+    if queue.throttle is not None:
+        return report(f"{what}: it {_throttled(queue.throttle)}", is_throttled=True)
     if related and queue.leased:
         return report(f"{what}: all its leases are old, so its consumers may hang", is_hung=True)
     if 0 < settings.concurrency_max <= queue.leased:
@@ -49,6 +51,15 @@ def expected_backlog(queue: QueueInfo, *, is_abandoned: bool) -> Finding:
     why = "the queue deletes itself when it is unused" if is_abandoned else "its consumers are working them off"
     what = f"{_waiting(queue)}: {why}"
     return finding("backlog-expected", what, queue=queue.queue, since_ms=queue.oldest_ms, is_abandoned=is_abandoned)
+
+
+def throttled(queue: str, throttle: Throttle) -> Finding:
+    """Note that a queue waits at a consumer's request."""
+    return finding("queue-throttled", f"Queue {queue} {_throttled(throttle)}", queue=queue)
+
+
+def _throttled(throttle: Throttle) -> str:
+    return f"is throttled until {timestamp(throttle.until_ms)}, because {throttle.cause}"
 
 
 def _waiting(queue: QueueInfo) -> str:

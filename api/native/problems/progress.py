@@ -6,6 +6,7 @@ Only an ack counts as progress. A backlog that shrinks because its messages expi
 import re
 
 from trimaran.api.native.overview.flow_history import STEP_S, Work
+from trimaran.storage.limits import RETRY_AFTER_MS_MAX
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.records.queues import Losses
 from trimaran.storage.settings import DAY_MS, MINUTE_MS, WARNING_AGE_MS
@@ -74,6 +75,11 @@ def is_draining(queue: QueueInfo, work: Work | None, now_ms: int) -> bool:
     rates = filter(None, (settings.rate, settings.group_rate))
     is_at_rate = any(2 * work.acked * rate.per_ms >= rate.messages * work.covered_ms for rate in rates)
     return is_at_rate or queue.ready * work.covered_ms <= DRAIN_MS_MAX * (work.acked - work.came)
+
+
+def is_explained_by_throttle(queue: QueueInfo, oldest_ms: int, now_ms: int) -> bool:
+    """Whether one throttle can explain the age of the oldest message. Throttles that never cease are an incident."""
+    return queue.throttle is not None and now_ms - oldest_ms <= queue.settings.allowed_age_ms + RETRY_AFTER_MS_MAX
 
 
 def is_loss_incident(queue: QueueInfo, series: Losses, work: Work | None, now_ms: int) -> bool:

@@ -29,6 +29,7 @@ from trimaran.api.native.problems.progress import (
     holds_replies,
     is_abandoned,
     is_draining,
+    is_explained_by_throttle,
     is_loss_incident,
     is_temporary,
     window_start_s,
@@ -139,7 +140,9 @@ class StuckWork(msgspec.Struct):
             self.consumed.add(name)
         is_gone = is_abandoned(queue, work, now_ms)
         is_expected = is_gone or is_draining(queue, work, now_ms)
-        if has_old_backlog(queue, now_ms):
+        if is_explained_by_throttle(queue, _oldest_ms(queue, oldest, now_ms), now_ms):
+            self.expected.add(name)
+        elif has_old_backlog(queue, now_ms):
             if is_expected:
                 self.expected.add(name)
                 findings.append(descriptions.expected_backlog(queue, is_abandoned=is_gone))
@@ -153,6 +156,8 @@ class StuckWork(msgspec.Struct):
         ):
             is_incident = not is_gone and is_loss_incident(queue, series, work, now_ms)
             findings.append(descriptions.lost_messages(queue, series, is_incident=is_incident))
+        if queue.throttle is not None:
+            findings.append(descriptions.throttled(name, queue.throttle))
         if findings:
             self.of_queues[name] = findings
 
@@ -200,6 +205,10 @@ def _most_overdue(queue: QueueInfo, oldest: Sequence[StuckMessage], now_ms: int)
         if now_ms - message.since_ms > allowed_ms:
             return message
     return None
+
+
+def _oldest_ms(queue: QueueInfo, oldest: Sequence[StuckMessage], now_ms: int) -> int:
+    return min([queue.oldest_ms or now_ms, *(each.since_ms for each in oldest)])
 
 
 def _failures_min(queue: QueueInfo) -> int:
@@ -265,7 +274,7 @@ async def _inspect(
         oldest = page.oldest if isinstance(page, StuckMessagesWithAges) else {}
         starts_s = []
         for queue in batch:
-            oldest_ms = min([queue.oldest_ms or now_ms, *(each.since_ms for each in oldest.get(queue.queue, ()))])
+            oldest_ms = _oldest_ms(queue, oldest.get(queue.queue, ()), now_ms)
             starts_s.append((queue, window_start_s(queue, oldest_ms, now_ms)))
         work: dict[str, Work] = {}
         with suppress(ClusterError):  # without the history, no backlog is known to shrink
@@ -281,7 +290,7 @@ def _may_be_stuck(queue: QueueInfo, now_ms: int) -> bool:
 
     The counters alone reveal a backlog that no consumer has ever worked on.
     """
-    if queue.leased or queue.counts.expired or queue.counts.dropped:
+    if queue.leased or queue.counts.expired or queue.counts.dropped or queue.throttle:
         return True
     if (queue.counts.acked or is_temporary(queue)) and has_old_backlog(queue, now_ms):
         return True

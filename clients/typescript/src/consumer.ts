@@ -92,6 +92,8 @@ export class PollingConsumer<T, R> implements Consumer {
   readonly #ended = new AbortController();
   /** The messages that are being handled or settled. */
   readonly #tasks = new Map<Lease, Promise<void>>();
+  /** Those of them whose nack is about to throttle the queue. Meanwhile, no other message starts. */
+  readonly #throttling = new Set<Lease>();
   #running = 0;
   #wake: (() => void) | undefined;
   #outageReportedAt = -Infinity;
@@ -146,7 +148,7 @@ export class PollingConsumer<T, R> implements Consumer {
         // The first limit counts only running handlers, so a new handler can start while earlier acks are in flight.
         // The second limit also counts the messages whose ack is in flight, so polling pauses if acks fall behind.
         const free = Math.min(this.#concurrency - this.#running, 2 * this.#concurrency - this.#tasks.size);
-        if (free > 0) await this.#poll(leases, free);
+        if (free > 0 && !this.#throttling.size) await this.#poll(leases, free);
         else await new Promise<void>((resolve) => (this.#wake = resolve)).then(() => new Promise(setImmediate));
       }
     } catch (error) {
@@ -210,16 +212,31 @@ export class PollingConsumer<T, R> implements Consumer {
         unstarted.forEach(endTurn);
         return this.#settler.release(unstarted, BRIEFLY);
       }
+      if (this.#throttling.size) return this.#setAside(leases, leased.slice(position));
       const finish = () => {
         endTurn(raw.receipt);
         leases.held.delete(lease);
         this.#tasks.delete(lease);
+        this.#throttling.delete(lease);
         this.#wake?.();
       };
       this.#running++;
       const task = this.#process(raw, lease).catch((error: unknown) => this.#report(error, raw.message_id));
       this.#tasks.set(lease, task.finally(finish));
     }
+  }
+
+  /** Release messages once the queue is throttled. Until then, the cluster would deliver them to other consumers. */
+  async #setAside(leases: Leases, unstarted: { lease: Lease }[]): Promise<void> {
+    await Promise.all([...this.#throttling].map(async (lease) => this.#tasks.get(lease)));
+    for (const { lease } of unstarted) {
+      endTurn(lease.receipt);
+      leases.held.delete(lease);
+    }
+    const receipts = unstarted.map(({ lease }) => lease.receipt);
+    await this.#settler
+      .release(receipts, BRIEFLY, "the queue was throttled")
+      .catch((error: unknown) => this.#report(error));
   }
 
   /** Make a request until it succeeds, is refused for good, or the consumer is stopped. */
@@ -256,8 +273,10 @@ export class PollingConsumer<T, R> implements Consumer {
         // then be unfinished, so throw instead of acking the message.
         if (lease.isWatched) signal.throwIfAborted();
         note = this.#noteOf(result, id);
-      } catch (error) {
-        throw restored(error);
+      } catch (thrown) {
+        const error = restored(thrown);
+        if (error instanceof RetryLater && error.wholeQueue) this.#throttling.add(lease);
+        throw error;
       } finally {
         lease.isSettling = true;
         this.#running--;

@@ -1,6 +1,6 @@
 /** The errors of the client, and those that a handler throws to choose how its message is settled. */
 
-import { type Milliseconds, millisecondsOf } from "./times.js";
+import { type Milliseconds, millisecondsOf, retryAfterMs } from "./times.js";
 import type { ProblemOut } from "./wire.js";
 
 /** The longest delay of `setTimeout`. */
@@ -93,15 +93,27 @@ export class NoReply extends TrimaranError {
   }
 }
 
-/** Throw this in a handler to postpone its message without counting an attempt. */
+export interface RetryLaterOptions {
+  /** Throttle the queue, as after a 429: no consumer gets a message during the delay, for at most an hour. */
+  wholeQueue?: boolean;
+}
+
+/**
+ * Throw this in a handler to postpone its message without counting an attempt. A delay that is a string is read as a
+ * Retry-After header, which has seconds or a date.
+ */
 export class RetryLater extends Error {
   override name = "RetryLater";
 
   readonly delayMs: number;
+  readonly wholeQueue: boolean;
 
-  constructor(delay: Milliseconds) {
-    const delayMs = millisecondsOf("The delay", delay);
-    super("postponed by the consumer", { cause: { trimaran: "RetryLater", delayMs } });
+  constructor(delay: Milliseconds | string, options: RetryLaterOptions = {}) {
+    checkOptions(options, ["wholeQueue"]);
+    const delayMs = typeof delay === "string" ? retryAfterMs(delay) : millisecondsOf("The delay", delay);
+    const wholeQueue = options.wholeQueue ?? false;
+    super("postponed by the consumer", { cause: { trimaran: "RetryLater", delayMs, wholeQueue } });
+    this.wholeQueue = wholeQueue;
     this.delayMs = Math.max(0, Math.ceil(delayMs));
   }
 }
@@ -120,9 +132,12 @@ export class DeadLetter extends Error {
  * name in `cause`, and this function recognizes them by that name.
  */
 export function restored(error: unknown): unknown {
-  const { cause, message } = Object(error) as { cause?: { trimaran?: string; delayMs: number }; message?: string };
+  const { cause, message } = Object(error) as {
+    cause?: { trimaran?: string; delayMs: number } & RetryLaterOptions;
+    message?: string;
+  };
   if (error instanceof RetryLater || error instanceof DeadLetter) return error;
-  if (cause?.trimaran === "RetryLater") return new RetryLater(cause.delayMs);
+  if (cause?.trimaran === "RetryLater") return new RetryLater(cause.delayMs, { wholeQueue: cause.wholeQueue });
   return cause?.trimaran === "DeadLetter" ? new DeadLetter(message) : error;
 }
 

@@ -3,7 +3,7 @@ export type { Attributes, MessageOptions } from "./codec.js";
 export type { ConsumeOptions, Consumer, Handler, StopOptions } from "./consumer.js";
 export type { Key, TemporaryKey } from "./credentials.js";
 export { APIError, DeadLetter, LeaseLost, NoReply, RetryLater, TrimaranError, Unavailable } from "./errors.js";
-export type { Outcome } from "./errors.js";
+export type { Outcome, RetryLaterOptions } from "./errors.js";
 export type { Message } from "./message.js";
 export type { CallOptions, DuplicateOptions, PublishOptions, RequestOptions, SendOptions } from "./options.js";
 export type { Queue, QueueOptions, Topic } from "./queue.js";

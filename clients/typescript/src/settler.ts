@@ -4,7 +4,7 @@ import { setImmediate } from "node:timers/promises";
 import { inspect } from "node:util";
 import type { Post, Request, Result } from "./calls.js";
 import { reportDuplicate } from "./duplicates.js";
-import { APIError, DeadLetter, LeaseLost, RetryLater } from "./errors.js";
+import { APIError, DeadLetter, LeaseLost, RetryLater, TrimaranError } from "./errors.js";
 import { RECEIPTS_MAX } from "./leases.js";
 import { traceHeaders } from "./tracing.js";
 import type { CommittedOut, NackIn, ResultsOut, SendsIn } from "./wire.js";
@@ -62,7 +62,7 @@ export class Settler {
 
   async nack(receipt: string, error: unknown): Promise<void> {
     const body: NackIn = { receipts: [receipt], reason: reasonOf(error) };
-    if (error instanceof RetryLater) return this.#postpone(body, error.delayMs);
+    if (error instanceof RetryLater) return this.#postpone(body, error);
     if (error instanceof DeadLetter) body.give_up = true;
     const traceback = tracebackOf(error);
     await this.post({ route: "/nack", body: traceback ? { ...body, traceback } : body }).catch((refusal: unknown) => {
@@ -71,20 +71,31 @@ export class Settler {
     });
   }
 
-  /** Return a message without counting an attempt. If the delay is invalid, return it at once, and then reject. */
-  async #postpone(body: NackIn, delayMs: number): Promise<void> {
+  /**
+   * Return a message without counting an attempt. If the delay is invalid, return it at once, and then reject. If the
+   * cluster refuses to throttle the queue, as before its upgrade is finished, postpone only the message, and then reject.
+   */
+  async #postpone(nack: NackIn, { delayMs, wholeQueue }: RetryLater): Promise<void> {
     const isValid = delayMs <= DELAY_MS_MAX;
     // A rate limit refunds a message that returns without a delay. But this handler has run, and may have called the
     // service that the limit protects.
     const delay_ms = isValid ? Math.max(delayMs, 1) : 0;
-    await this.post({ route: "/nack", body: { ...body, failed: false, delay_ms } });
+    const body = { ...nack, failed: false, delay_ms };
+    const throttles = isValid && wholeQueue;
+    try {
+      await this.post({ route: "/nack", body: throttles ? { ...body, whole_queue: true } : body });
+    } catch (cause) {
+      if (!throttles || !(cause instanceof APIError)) throw cause;
+      await this.post({ route: "/nack", body });
+      throw new TrimaranError("Only the message was postponed, and not the whole queue.", { cause });
+    }
     if (!isValid)
       throw new RangeError(`The message was returned without its delay of ${delayMs} ms. Give at most ten years.`);
   }
 
   /** Return messages to the queue without counting an attempt. */
-  async release(receipts: string[], options: Request): Promise<void> {
-    const body: NackIn = { receipts, failed: false, delay_ms: 0, reason: "the consumer was stopped" };
+  async release(receipts: string[], options: Request, reason = "the consumer was stopped"): Promise<void> {
+    const body: NackIn = { receipts, failed: false, delay_ms: 0, reason };
     if (receipts.length) await this.post({ route: "/nack", body, ...options });
   }
 

@@ -26,6 +26,18 @@ export function timestampOf(name: string, time: Time): string {
   throw new TypeError(`${name} must be a valid Date, a Temporal.Instant or a Temporal.ZonedDateTime.${cause}`);
 }
 
+/**
+ * Return the wait that a Retry-After header asks for, in seconds or as a date. It is `NaN` if the header is invalid.
+ * `trimaran/common/retry_after.py` has the same rule.
+ */
+export function retryAfterMs(header: string): number {
+  const text = header.trim();
+  // `Date.parse` finds a date in almost any text. A date of HTTP has a time of day, and is in GMT even if it omits that.
+  const at = /\d\d:\d\d:\d\d/.test(text) ? Date.parse(text.replace(/(:\d\d \d{4})$/, "$1 GMT")) : NaN;
+  const waitMs = /^\d+(\.\d+)?$/.test(text) ? 1000 * Number(text) : at - Date.now();
+  return waitMs < 1 ? 1000 : waitMs; // A limiter that rounds down sends zero in its last second.
+}
+
 /** Return a duration in milliseconds. A `Temporal.Duration` is rounded up, and its days have 24 hours. */
 export function millisecondsOf(name: string, duration: Milliseconds): number {
   if (typeof duration === "number" || !(duration as { total?: unknown } | null)?.total) return duration as number;

@@ -129,6 +129,57 @@ test("a postponement with a negative or invalid delay returns at once, and does 
   assert.deepEqual(reported, [true, true, true]);
 });
 
+test("a handler throttles its queue for the time of a Retry-After, and no other message starts", async (context) => {
+  const { client, queue, get } = await open(context);
+  for (const body of [1, 2, 3, 4]) await queue.send(body);
+  const started: unknown[] = [];
+  const later = new RetryLater(new Date(Date.now() + 600_000).toUTCString(), { wholeQueue: true });
+  const handle = ({ body }: Message) => {
+    if (started.push(body) === 1) throw structuredClone(later);
+  };
+  queue.consume(handle, { concurrency: 3 });
+  const info = () => get<{ ready: number; throttled?: { until: string } }>("");
+  await until(async () => started.length > 1 || (started.length > 0 && (await info()).ready === 4));
+  assert.deepEqual(started, [1]);
+  assert.ok(Math.abs(Date.parse((await info()).throttled?.until ?? "") - Date.now() - 600_000) < 60_000);
+  await client.request("POST", `/v1/queues/${queue.name}/resume`, {});
+  await until(() => started.length === 5);
+  const headers = [" 2.5 ", "0", "Sun Nov  6 08:49:37 1994", "soon 1", "-1"];
+  assert.deepEqual(
+    headers.map((header) => new RetryLater(header).delayMs),
+    [2500, 1000, 1000, NaN, NaN],
+  );
+});
+
+test("a cluster that cannot throttle still postpones the message", async (context) => {
+  const message = {
+    message_id: 1,
+    receipt: "r",
+    attempt: 1,
+    attributes: {},
+    body: "x",
+    timestamp: "2026-01-01T00:00Z",
+  };
+  const responses: Record<string, [number, unknown][]> = {
+    q: [[200, { settings: {} }]],
+    receive: [[200, { messages: [message] }]],
+    nack: [
+      [409, { type: "urn:trimaran:upgrade-not-finished" }],
+      [200, { results: [] }],
+    ],
+  };
+  const { urls, requests } = await imitate(context, (path) => responses[path]?.shift());
+  const client = new Client({ urls });
+  context.after(() => client.close({ timeoutMs: 0 }));
+  const reported: unknown[] = [];
+  const handle = () => Promise.reject(new RetryLater(5000, { wholeQueue: true }));
+  client.queue("q").consume(handle, { onError: (error) => reported.push(error) });
+  await until(() => reported.length > 0);
+  assert.match(String(reported[0]), /Only the message was postponed/);
+  const nacks = requests.filter(({ path }) => path === "nack").map(({ body }) => body);
+  assert.match(nacks[1] ?? "", /"failed":false,"delay_ms":5000}/);
+});
+
 test("a failure counts and waits, a postponement does not count, and a dead letter is final", async (context) => {
   const { queue } = await open(context, { attempts_max: 9 });
   const errors = [new RetryLater(0.5), Object.create(null), new DeadLetter("no such customer")];

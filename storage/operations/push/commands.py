@@ -8,10 +8,10 @@ from trimaran.storage.limits import (
     FILTER_BYTES_MAX,
     PUSH_CONCURRENCY_MAX,
     PUSH_ENDPOINT_BYTES_MAX,
-    PUSH_PAUSE_MS_MAX,
     PUSH_TIMEOUT_MS_MAX,
     PUSH_TIMEOUT_MS_MIN,
     REASON_BYTES_MAX,
+    RETRY_AFTER_MS_MAX,
     fits,
 )
 from trimaran.storage.operations.command import Command, Done, distinct
@@ -85,7 +85,7 @@ class ReportPushHealth(Command[Done], frozen=True, tag=173):
 
     @property
     def is_valid(self) -> bool:
-        return fits(self.reason, REASON_BYTES_MAX) and 0 <= self.pause_ms <= PUSH_PAUSE_MS_MAX
+        return fits(self.reason, REASON_BYTES_MAX) and 0 <= self.pause_ms <= RETRY_AFTER_MS_MAX
 
 
 class PutHttpSubscription(Command["PushTargetPut"], frozen=True, tag=174):

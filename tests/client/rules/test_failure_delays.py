@@ -18,7 +18,8 @@ def test_failed_message_is_nacked_without_a_delay(cluster: Cluster) -> None:
 @pytest.mark.parametrize(
     ("delay", "delay_ms", "is_reported"),
     [(2, 2000, False), (-0.5, 1, False), (timedelta(days=-1), 1, False)]
-    + [(invalid, 0, True) for invalid in (nan, inf, 1.8e9, "30", None)],
+    + [("30", 30_000, False), ("0", 1000, False), ("Sun, 06 Nov 1994 08:49:37 GMT", 1000, False)]
+    + [(invalid, 0, True) for invalid in (nan, inf, 1.8e9, "soon", None)],
 )
 def test_retry_later_with_any_delay_returns_the_message_without_an_attempt(
     cluster: Cluster, caplog, delay, delay_ms, is_reported

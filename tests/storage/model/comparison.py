@@ -362,6 +362,7 @@ class ModelComparison(RuleBasedStateMachine):
             message.grouped or message.requeued for message in queue.messages
         ):  # otherwise `oldest_ms` is an estimate
             assert info.oldest_ms == queue.oldest_ms
+        assert (info.throttle and msgspec.structs.astuple(info.throttle)) == queue.throttle
         assert isinstance(info, QueueInfoWithLedger) == (self.model.level >= 13)
         if isinstance(info, QueueInfoWithLedger):
             assert Counter(info.ledger.entered(info.counts)) == queue.arrivals

@@ -18,6 +18,7 @@ from trimaran.storage.placement import listed
 from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.records import Extras
 from trimaran.storage.records.push import decode_push_target
+from trimaran.storage.records.queues import decode_throttle
 from trimaran.storage.rules import quotas
 from trimaran.storage.rules.filter_indexes import find_filter_index
 from trimaran.storage.rules.schedules import has_alarm
@@ -179,6 +180,8 @@ def check_records(store: Store) -> None:
     check_workflows(store, all_timers)
     activities = {(records.decode_activity(value).check_ms, key[1:]) for key, value in store.scan(b"X")}
     assert activities == timers_of_kind(store, keys.TIMER_UNUSED)
+    throttles = {(decode_throttle(record).until_ms, key[2:]) for key, record in store.scan(keys.THROTTLES)}
+    assert throttles == timers_of_kind(store, keys.TIMER_THROTTLE)
     temporary = {queue.name.encode() for queue in queues.values() if queue.settings.delete_unused_after_ms}
     assert {name for _, name in activities} == temporary
     forwards = {(records.decode_forward(value).until_ms, key[1:]) for key, value in store.scan(b"G")}
@@ -223,7 +226,7 @@ def check_balances(store: Store, queues: Mapping[int, records.Queue]) -> None:
     """From level 13, exactly the existing queues have a ledger, and what entered minus what left is what each holds."""
     balanced = list(queues.values()) if read_level(store) >= BALANCES_LEVEL else []
     assert {key[2:].decode() for key, _ in store.scan(keys.LEDGERS)} == {queue.name for queue in balanced}
-    for prefix in (keys.BATCH_STARTS, keys.DEAD_COPY_QUEUES):
+    for prefix in (keys.BATCH_STARTS, keys.DEAD_COPY_QUEUES, keys.THROTTLES):
         assert {key[2:].decode() for key, _ in store.scan(prefix)} <= {queue.name for queue in balanced}
     for queue in balanced:
         ledger = ledgers.read(store, queue)

@@ -61,6 +61,7 @@ from trimaran.storage.rules.dead_letters import EXPIRED, LEASE_ENDED
 from trimaran.storage.rules.releases import backoff_ms
 from trimaran.storage.rules.settle import NACKED
 
+HOUR_MS = 3_600_000
 NO_USE = StartRedrive | CancelRedrive | DeactivateConsumer
 """The operations on a queue that do not keep it from being deleted as unused."""
 
@@ -157,7 +158,11 @@ class Naive:
                 self.level = max(self.level, operation.level)
                 return CurrentLevel(self.level)
             case PutQueue():
-                return self.put_queue(operation)
+                put = self.put_queue(operation)
+                if operation.ends_throttle and isinstance(put, QueuePut) and self.queues[operation.queue].throttle:
+                    self.queues[operation.queue].throttle = None
+                    return replace(put, changed=True)
+                return put
             case ChangeInBulk():
                 return self.change_in_bulk(operation, actual)
             case SetOwner():
@@ -249,7 +254,7 @@ class Naive:
                 fresh.arrivals, fresh.departures = queue.arrivals, queue.departures + Counter(purged=count)
                 fresh.before_batch, fresh.old_dead_id = queue.before_batch, queue.old_dead_id
                 fresh.ended = dict.fromkeys(range(1, queue.next_id), ("purged", self.now_ms, ""))
-                fresh.purged_ms, fresh.owner = self.now_ms, queue.owner
+                fresh.purged_ms, fresh.owner, fresh.throttle = self.now_ms, queue.owner, queue.throttle
                 if self.level >= 13:
                     fresh.limit = queue.limit
                 self.queues[operation.queue] = fresh
@@ -437,8 +442,12 @@ class Naive:
                         queue.active_until_ms = max(queue.active_until_ms, message.due_ms)
                     self.touched(queue, message)
                 case Nack() if message.token:
+                    if operation.whole_queue:
+                        until_ms = self.now_ms + (1000 if operation.delay_ms <= 1 else min(operation.delay_ms, HOUR_MS))
+                        if queue.throttle is None or until_ms > queue.throttle[0]:
+                            queue.throttle = until_ms, message_id, message.consumer, operation.reason
                     if operation.unseen:
-                        if operation.delay_ms <= 0:
+                        if operation.delay_ms <= 0 and not operation.whole_queue:
                             self.receiving.refund(queue, message)
                         message.attempts -= 1
                         message.receipt = 0
@@ -454,6 +463,8 @@ class Naive:
         return stale
 
     def nack_delay_ms(self, queue: Queue, nack: Nack, message: Message) -> int:
+        if nack.whole_queue and nack.delay_ms <= HOUR_MS:
+            return 0
         if nack.unseen and nack.delay_ms <= 1 and self.level >= 14:
             return 0
         if nack.delay_ms >= 0:
@@ -616,6 +627,8 @@ class Naive:
         now_ms = self.now_ms
         for queue in self.queues.values():
             self.apply_changed_delay(queue)
+            if queue.throttle is not None and queue.throttle[0] <= now_ms:
+                queue.throttle = None
         self.calendar.due()
         for queue, message in self.everything():
             if message.due_ms > 0 and message.due_ms <= now_ms:

@@ -44,6 +44,8 @@ class Receiving:
             if queue.active != operation.consumer and (queue.count("leased") or queue.active_until_ms > now_ms):
                 return Received(operation.token, until_ms, [])
             queue.active, queue.active_until_ms = operation.consumer, max(queue.active_until_ms, until_ms)
+        if queue.throttle is not None:
+            return Received(operation.token, until_ms, [])
         assert isinstance(actual, Received)
         ids = [each.message_id + position for each in actual.deliveries for position in range(each.count)]
         count = len(ids)

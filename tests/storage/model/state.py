@@ -129,6 +129,8 @@ class Queue:
     """By message id, the messages with the same dedup id that the transaction which removed it has sent."""
     filter_indexes: list[FilterIndex] = field(default_factory=list)
     indexing_step: int = 0
+    throttle: tuple[int, int, str, str] | None = None
+    """Until when nothing is delivered, and the message, the consumer and the reason of the nack that asked for it."""
     counts: Counts = field(default_factory=Counts)
     arrivals: Counter[str] = field(default_factory=Counter)
     departures: Counter[str] = field(default_factory=Counter)
