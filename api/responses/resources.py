@@ -215,6 +215,13 @@ class StoppedOut(TypedDict):
     detail: str
 
 
+class ThrottledOut(TypedDict):
+    until: str
+    message_id: int
+    consumer: NotRequired[str]
+    reason: NotRequired[str]
+
+
 class QueueFilterOut(TypedDict):
     filter: dict[str, Any]
     filter_on: Literal["attributes", "body"]
@@ -240,6 +247,7 @@ class QueueOut(TypedDict):
     old_default_retention: NotRequired[bool]
     dead_letter_queues: NotRequired[list[str]]
     stopped: NotRequired[StoppedOut]
+    throttled: NotRequired[ThrottledOut]
     active: NotRequired[str]
     filters: NotRequired[list[QueueFilterOut]]
 

@@ -137,6 +137,7 @@ export interface components {
       failed?: boolean;
       give_up?: boolean;
       traceback?: string;
+      whole_queue?: boolean;
     };
     Placed: {
       queue: string;
@@ -183,6 +184,7 @@ export interface components {
       old_default_retention?: boolean;
       dead_letter_queues?: string[];
       stopped?: components["schemas"]["Stopped"];
+      throttled?: components["schemas"]["Throttled"];
       active?: string;
       filters?: components["schemas"]["QueueFilter"][];
     };
@@ -300,6 +302,12 @@ export interface components {
       holder: string;
       expires: string;
       lifetime_ms: number;
+    };
+    Throttled: {
+      until: string;
+      message_id: number;
+      consumer?: string;
+      reason?: string;
     };
   };
   responses: never;
