@@ -104,7 +104,8 @@ def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Ref
     if limiter is not None or settings.concurrency_max:
         wanted = min(wanted, _allowance(queue, limiter))
     if throttles.read(work.state, queue.name) is not None:
-        wanted, has_backlogs = 0, False
+        wanted = 0
+        has_backlogs = False
     bytes_max = min(operation.bytes_max or RECEIVE_BYTES_MAX, RECEIVE_BYTES_MAX, work.receive_bytes_left)
     progress = _Progress(operation, until_ms, wanted, bytes_max, filter_index, 0 if sweep is None else sweep.end_id)
     _take_all(work, queue, progress)

@@ -218,5 +218,6 @@ def open_store(node_directory: Path, **options) -> DiskStore:
 
 
 def limits() -> dict[str, int]:
-    """The limits of the rules, by their names today."""
-    return {name: value for name, value in vars(_limits).items() if name.isupper()}
+    """The limits of the rules, by the names that the golden files have."""
+    former = {"RETRY_AFTER_MS_MAX": "PUSH_PAUSE_MS_MAX"}
+    return {former.get(name, name): value for name, value in vars(_limits).items() if name.isupper()}
