@@ -106,6 +106,7 @@ STORED = {
     "record: ledger": records.queues.Ledger,
     "record: digest secrets": records.key_record.DigestSecrets,
     "record: batch start": records.queues.BatchStart,
+    "record: throttle": records.queues.Throttle,
     "record: topic counts": records.topics.TopicCounts,
     "record: used ids": records.queues.UsedIds,
     "record: chunk": records.Chunk,
@@ -217,5 +218,6 @@ def open_store(node_directory: Path, **options) -> DiskStore:
 
 
 def limits() -> dict[str, int]:
-    """The limits of the rules, by their names today."""
-    return {name: value for name, value in vars(_limits).items() if name.isupper()}
+    """The limits of the rules, by the names that the golden files have."""
+    former = {"RETRY_AFTER_MS_MAX": "PUSH_PAUSE_MS_MAX"}
+    return {former.get(name, name): value for name, value in vars(_limits).items() if name.isupper()}
