@@ -7,7 +7,7 @@ import pytest
 
 from trimaran import APIError
 from trimaran.api.input import container
-from trimaran.api.native.workflows.upload import _refused
+from trimaran.api.native.workflows.nodes import refused_part
 from trimaran.api.push.stored_targets import UNREADABLE
 from trimaran.client.suspects import POSTPONED
 from trimaran.cluster.diagnosis.known_damage import LOST_WRITES
@@ -74,9 +74,10 @@ def test_phrases_that_nodes_and_workers_of_two_releases_exchange_are_unchanged()
     assert UNKNOWN_AUTHORITY == "check that both nodes use the same certificate authority or the same seal key"
     assert (PROCESS_ENDED, POSTPONED) == ("its process ", "waiting to run apart from other jobs whose worker died")
     refusals = [Refused(WORKFLOW_INVALID, detail=fault.value) for fault in WorkflowFault]
-    assert {_refused(each).document["subtype"]: each.detail for each in refusals} == {
+    assert {refused_part(each).document["subtype"]: each.detail for each in refusals} == {
         "too-many-queues": "the workflow uses too many queues",
         "too-deep": "it is nested too deep",
+        "too-many-nodes": "the workflow would have too many nodes",
         "outside-parent": "it ends after its chain or group",
         "out-of-order": "it is not the next node",
         "bytes-max": "its message exceeds the bytes_max of queue",
