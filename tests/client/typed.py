@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import assert_type
 
 from trimaran import AsyncClient, AsyncMessage, Client, Message, Outgoing
-from trimaran.tasks import PREVIOUS, App, AsyncJob, Job
+from trimaran.tasks import PREVIOUS, App, AsyncJob, BoundTask, Job, Workflow
 
 
 @dataclass
@@ -98,3 +98,37 @@ async def tasks() -> None:
     render.enqueue("x")  # type: ignore[arg-type]
     render.using(dealy=60)  # type: ignore[call-arg]
     await render.using(delay=60).aenqueue(7, height=720)  # type: ignore[call-arg]
+
+
+approval = app.signal("approval", Order)
+
+
+@app.task
+def count_down(number: int) -> BoundTask[int] | int:
+    """A loop."""
+    return count_down.bind(number - 1) if number else 0
+
+
+@app.task(queue="orders")
+async def ask() -> BoundTask[Order]:
+    """A wait."""
+    return approval.wait()
+
+
+@app.task
+def fan_out(size: int) -> Workflow | str:
+    """A group."""
+    return app.group([add.bind(1, 2)] * size) if size else "nothing"
+
+
+def pipelines() -> None:
+    """A job has the result of the work that its task returns."""
+    assert_type(count_down.enqueue(3), Job[int])
+    assert_type(ask.enqueue(), Job[Order])
+    assert_type(fan_out.using(delay=1).enqueue(3), Job[str])
+    assert_type(approval[7].wait(60, default=None), BoundTask[Order | None])
+    approval.wait(60, default="raft")  # type: ignore[call-overload]
+    job = app.chain(approval.wait()).enqueue(id="order-7")
+    job.signal(approval, Order("sloop"))
+    job.signal(approval, "sloop")  # type: ignore[misc]
+    assert_type(job.counts(add).succeeded, int)

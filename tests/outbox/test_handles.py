@@ -9,7 +9,7 @@ from trimaran import NotFound
 from trimaran.client.nodes import Nodes
 from trimaran.outbox import Relay
 from trimaran.tasks import App, TaskFailed
-from trimaran.tasks.workflows import jobs
+from trimaran.tasks.workflows import ref
 from trimaran.testing import InMemoryCluster
 
 pytestmark = [pytest.mark.slow, only_sqlite]
@@ -52,15 +52,15 @@ async def test_workflow_result_waits_for_the_relay(shop, client, handle, monkeyp
 
 
 async def test_workflow_cancel_waits_for_the_relay(shop, client, handle, monkeypatch):
-    monkeypatch.setattr(jobs, "CANCEL_WAIT_S", 60)
+    monkeypatch.setattr(ref, "CANCEL_WAIT_S", 60)
     await (await relay_during(handle.cancel(), shop, client, monkeypatch))
     assert await handle.status() == "cancelled"
 
 
 @pytest.mark.parametrize("age_s", [0, 100_000])
 async def test_workflow_cancel_raises_if_no_relay_sends_it(client, handle, monkeypatch, age_s):
-    monkeypatch.setattr(jobs, "CANCEL_WAIT_S", 0)
-    monkeypatch.setattr(jobs, "outbox_age_s", lambda _: age_s)
+    monkeypatch.setattr(ref, "CANCEL_WAIT_S", 0)
+    monkeypatch.setattr(ref, "outbox_age_s", lambda _: age_s)
     with pytest.raises(NotFound, match="It was not cancelled"):
         await handle.cancel()
 
@@ -71,6 +71,6 @@ async def test_workflow_that_may_have_been_forgotten_is_not_awaited(client, hand
     await direct.cancel()
     with pytest.raises(TaskFailed, match="history setting$"):
         await direct.result(0)
-    monkeypatch.setattr(jobs, "RESULT_WAIT_S", 0)
+    monkeypatch.setattr(ref, "RESULT_WAIT_S", 0)
     with pytest.raises(TaskFailed, match="or it may still be in the outbox"):
         await handle.result(0)

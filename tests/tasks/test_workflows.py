@@ -253,7 +253,7 @@ def test_invalid_workflow_raises_and_enqueues_nothing():
             (lambda: app.chain(t.same.using(key="a", unique=True).bind(1)), TypeError, "option key"),
             (lambda: app.chain(t.same.bind(1), t.same.using(dealy=1).bind(1)), TypeError, "option dealy"),
             (lambda: app.group([t.same.bind("x" * size) for size in (600_000, 2**20)]), TooLarge, None),
-            (lambda: app.workflow("7"), ValueError, "not the id of a workflow"),
+            (lambda: app.workflow("no id"), ValueError, "not the id of a workflow"),
         ):
             with pytest.raises(error, match=message):
                 build().enqueue()
@@ -369,7 +369,7 @@ class Boat:
     launched: date
 
 
-async def test_workflow_waits_for_the_renamed_task_whose_type_decodes_a_result(has_record):
+async def test_result_of_a_renamed_task_is_decoded_by_the_hint_that_receives_it(has_record):
     app, t = shop()
     boat = Boat(date(2030, 1, 1))
 
@@ -377,25 +377,39 @@ async def test_workflow_waits_for_the_renamed_task_whose_type_decodes_a_result(h
     def build() -> Boat:
         return boat
 
-    later = app.task(name="describe")(lambda value: repr(value)).using(delay=60)
+    @app.task
+    def one(value: Boat) -> str:
+        return repr(value)
+
+    @app.task
+    def several(*values: list[Boat | TaskFailed] | None) -> str:
+        return repr(values)
+
     async with InMemoryCluster(app, worker=False) as client:
-        finished, chained = await app.chain(build).aenqueue(), await app.chain(build, later).aenqueue()
-        grouped = await app.group([build, t.add.bind(3, 4)]).then(later).aenqueue()
-        unrelated = await app.chain(build, later.bind(7)).aenqueue()
+        finished = await app.chain(build).aenqueue()
+        chained = await app.chain(build, one.using(delay=60)).aenqueue()
+        grouped = await app.group([build, t.add.bind(3, 4)]).then(several.using(delay=60)).aenqueue()
         await client.run_until_idle()
-        app.tasks["renamed"] = app.tasks.pop("build")
+        del app.tasks["build"]
         await client.advance_time(60)
         await client.run_until_idle()
-        assert (await unrelated.result(0), await chained.status(), await grouped.status()) == (
-            "7",
-            "running",
-            "running",
-        )
-        with pytest.raises(TaskFailed, match="build is not registered"):
-            await finished.result(0)
-        app.tasks["build"] = app.tasks.pop("renamed")
-        await client.run_until_idle(delayed=True)
-        assert [await job.result(0) for job in (finished, chained, grouped)] == [boat, repr(boat), repr([boat, 7])]
+        assert [await job.result(0) for job in (chained, grouped)] == [repr(boat), repr(([boat, 7],))]
+        assert list((await finished.result(0)).values()) == ["2030-01-01"]
+
+
+async def test_step_that_middleware_acks_has_the_result_none(has_record, caplog):
+    app, t = shop()
+
+    async def skip(call, call_next):
+        if call.message is not None and call.arguments.get("value") == "skipped":
+            return await call.message.ack()
+        return await call_next()
+
+    app.middleware.append(skip)
+    async with InMemoryCluster(app):
+        job = await app.group([t.same.bind("skipped"), t.same.bind(1)]).then(t.same).aenqueue()
+        assert await job.result(20) == [None, 1]
+    assert "lease was lost" not in caplog.text
 
 
 async def test_previous_result_can_be_an_item_of_variadic_arguments(has_record):

@@ -32,7 +32,7 @@ def needs(
         Parameter(help="Print the minimal grants for this program's key instead; repeatable."),
     ] = (),
 ) -> None:
-    """Print the queues and schedules of a task application as a definitions file, or the grants of its access keys.
+    """Print the queues, topics and schedules of a task application as a definitions file, or its keys' grants.
 
     The command does not connect to a cluster. If a worker runs tasks that enqueue other tasks, add --grants producer
     when you create the worker's key.
@@ -80,6 +80,10 @@ def _definitions(app: App) -> dict[Resource, Fields]:
         except msgspec.ValidationError as error:
             raise UsageError(f"queue {name}: {printable(str(error))}. Correct that in App(queues=)") from None
         definitions[Resource("queue", name)] = definition("queue", settings)
+    for name in app.topics:
+        if not QUEUE_NAME.fullmatch(name):
+            raise UsageError(f"{printable(name)} is not a valid topic name. {NAME_REMEDY}")
+        definitions[Resource("topic", name)] = definition("topic", {"fifo": name.endswith(".fifo")})
     for name, schedule in named_schedules(app).items():
         definitions[Resource("schedule", name)] = definition("schedule", schedule.request())
     return definitions

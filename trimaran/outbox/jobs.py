@@ -14,7 +14,8 @@ from trimaran.tasks.app import App
 from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.status import observe
 from trimaran.tasks.task import Task
-from trimaran.tasks.workflows.jobs import parse_id
+from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob
+from trimaran.tasks.workflows.ref import WorkflowRef
 
 POLL_MIN_S = 0.05
 POLL_MAX_S = 1.0
@@ -36,6 +37,10 @@ class PendingRef(NamedTuple):
         """Return the reference to a job that has no key of its own."""
         return cls(cast(App, task.app), task, job_id, queue or task.queue, job_id)
 
+    def workflow(self, *, is_stored: bool) -> WorkflowRef:
+        """Return the reference to the workflow."""
+        return WorkflowRef(self.app, self.id, self.key or "", self.queue, is_stored=is_stored)
+
     async def message_id(self, client: AsyncClient, until_s: float) -> int:
         """Wait until the cluster has the job, and return its id, or 0 for a workflow. See `OutboxJob.relayed`."""
         if self.key is None:
@@ -46,7 +51,7 @@ class PendingRef(NamedTuple):
                 async with asyncio.timeout(None if until_s == math.inf else max(RESPONSE_S, until_s - now_s())):
                     if self.task is not None:
                         return (await observe(client, self.queue, self.key)).id
-                    if await parse_id(self.app, self.id).status(client) != "unknown":
+                    if await self.workflow(is_stored=False).status(client) != "unknown":
                         return 0
             if now_s() >= until_s:
                 raise TimeoutError(
@@ -93,7 +98,9 @@ class OutboxJob[T, H]:
         """
         app, task, _, queue, _ = self._ref
         message_id = in_background(self._ref.message_id(app.client.core, _deadline_s(timeout)))
-        return cast(H, app.workflow(self.id) if task is None else task.job(message_id, queue=queue))
+        if task is None:
+            return cast(H, WorkflowJob(self._ref.workflow(is_stored=True)))
+        return cast(H, task.job(message_id, queue=queue))
 
     def result(self, timeout: Duration | None = None) -> T:
         """Wait for the result. The errors are those of `relayed` and of `Job.result`."""
@@ -123,7 +130,9 @@ class AsyncOutboxJob[T, H]:
         """Wait until the relay has sent the row, and return the ordinary `AsyncJob` or `AsyncWorkflowJob`."""
         app, task, _, queue, _ = self._ref
         message_id = await self._ref.message_id(await app.async_client(), _deadline_s(timeout))
-        return cast(H, app.aworkflow(self.id) if task is None else task.ajob(message_id, queue=queue))
+        if task is None:
+            return cast(H, AsyncWorkflowJob(self._ref.workflow(is_stored=True)))
+        return cast(H, task.ajob(message_id, queue=queue))
 
     async def result(self, timeout: Duration | None = None) -> T:
         """Wait for the result. See `OutboxJob.result`."""

@@ -17,7 +17,10 @@ FORMAT = 1
 ID_ATTRIBUTE = "outbox-id"
 DESTINATION = re.compile(f"(queues|topics|workflows)/{NAME.pattern}")
 WORKFLOWS = "workflows/"
-"""A row with such a destination is one request of an upload, and its group is the workflow's id."""
+"""A row with such a destination is one request of an upload, and its group is the workflow's id.
+
+A chosen id is followed by a slash and a random text, so that a parked row holds back only the parts of its own upload.
+"""
 ROW_BYTES_MAX = 8 * 1024 * 1024
 """The relay does not load a larger message. JSON can need six bytes for each byte of a body."""
 BODY_BYTES_MAX = 1024 * 1024
@@ -82,7 +85,7 @@ def to_row(
 
 
 def to_workflow_row(
-    uuid: str, queue: str, workflow_id: str, part: dict[str, Any], settings_by_queue: Mapping[str, Any]
+    uuid: str, queue: str, group: str, part: dict[str, Any], settings_by_queue: Mapping[str, Any]
 ) -> Row:
     """Encode a part of a workflow. The errors are those of `to_row`."""
     for name in settings_by_queue:
@@ -92,7 +95,7 @@ def to_workflow_row(
             _check(node["message"])
     # The rows of the earlier parts are gone, so the cluster must wait for this part however long the relay is down.
     text = msgspec.json.encode(part | {"timeout_ms": HOLD_MS_MAX}).decode()
-    return Row(uuid, WORKFLOWS + queue, workflow_id, text, msgspec.json.encode(settings_by_queue).decode())
+    return Row(uuid, WORKFLOWS + queue, group, text, msgspec.json.encode(settings_by_queue).decode())
 
 
 def _check_name(name: str) -> None:

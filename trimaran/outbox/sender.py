@@ -35,7 +35,9 @@ TURN_BATCHES = 20
 RENEW_S = CLAIM_S / 4
 INVALID = frozenset({"invalid-request", "malformed", "group-required", "dedup-id-required", "priority-not-allowed"})
 """With status 413, the errors that a message causes. Any other 400 may come from a proxy, and must not park rows."""
-INVALID_WORKFLOW = frozenset({"workflow-invalid", "workflow-exists", "workflow-not-found", "different-shards"})
+INVALID_WORKFLOW = frozenset(
+    {"workflow-invalid", "workflow-exists", "workflow-not-found", "different-shards", "upgrade-not-finished"}
+)
 NO_CAPACITY = frozenset({"queue-full", "quota-exceeded"})
 """A smaller batch may still fit. Unlike 403 or a full store, these also prove that no earlier attempt has succeeded."""
 ONE_QUEUE = NO_CAPACITY | {"queue-not-found"}
@@ -141,7 +143,7 @@ class Sender:
         try:
             if self._has_workflows and rows:
                 ((_, version, _, group, text),) = rows
-                return _Content(ids, digest, msgspec.Raw(readable(version, text)), group)
+                return _Content(ids, digest, msgspec.Raw(readable(version, text)), group.partition("/")[0])
             messages = [to_message(version, uuid, group, text) for _, version, uuid, group, text in rows]
         except InvalidRow as error:
             return _Content(ids, digest, error)
@@ -243,4 +245,4 @@ def _rejects_batch(error: APIError, rows: _Content) -> bool:
         size = len(rows.body) if isinstance(rows.body, msgspec.Raw) and not rows.workflow_id else 0
         exceeds_queue = error.problem.get("subtype") == "bytes-max" and size > error.problem.get("limit", size)
         return len(rows.ids) > 1 or exceeds_queue
-    return error.status == 413 or error.error_type in INVALID | INVALID_WORKFLOW
+    return error.status == 413 or error.error_type in (INVALID | INVALID_WORKFLOW if rows.workflow_id else INVALID)

@@ -12,7 +12,7 @@ from trimaran.outbox.jobs import AsyncOutboxJob, OutboxJob, PendingRef
 from trimaran.outbox.rows import ATTRIBUTES_MAX, Row, to_row, to_workflow_row
 from trimaran.tasks.app import DEFAULT_QUEUE_SETTINGS, App
 from trimaran.tasks.jobs import AsyncJob, Job
-from trimaran.tasks.sending import encode_call
+from trimaran.tasks.sending import encode_job
 from trimaran.tasks.signature import write_body
 from trimaran.tasks.task import BoundTask
 from trimaran.tasks.workflows.builder import Workflow
@@ -32,19 +32,22 @@ class _Encoder:
         message = _CODEC.message(body, options) | ({"routing_key": routing_key} if routing_key else {})
         return self._row(str(uuid4()), f"{kind}s/" + name, with_current_trace(message, ATTRIBUTES_MAX))
 
-    async def _job_rows(self, work: BoundTask[Any] | Workflow) -> tuple[list[Row], PendingRef]:
+    async def _job_rows(self, work: BoundTask[Any] | Workflow, chosen_id: str | None) -> tuple[list[Row], PendingRef]:
         if isinstance(work, Workflow):
             app = cast(App, work._app)
-            plan = await work.encode()
-            plan.id = new_outbox_id()
+            plan = await work.encode(chosen_id)
+            plan.id = chosen_id or new_outbox_id()
+            group = f"{plan.id}/{uuid4().hex}" if chosen_id else plan.id
             settings = {name: _queue_settings(app, name) for name in sorted(plan.queues)}
-            rows = [to_workflow_row(str(uuid4()), plan.queue, plan.id, part, settings) for part in plan.parts()]
+            rows = [to_workflow_row(str(uuid4()), plan.queue, group, part, settings) for part in plan.uploads()]
             return rows, PendingRef(app, None, plan.handle_id, plan.queue, plan.id)
         if not isinstance(work, BoundTask):
             raise TypeError(f"enqueue a call such as task.bind(7), a chain or a group, not {work!r:.100}")
+        if chosen_id is not None:
+            raise TypeError("only a workflow has an id of your choice: enqueue app.chain(call) instead of the call")
         app = cast(App, work.task.app)
         uuid = str(uuid4())
-        queue, body, options = await encode_call(app, work, work.copy_arguments())
+        queue, body, options = await encode_job(app, work)
         key = None if options.keys() & {"key", "dedup_id"} or options.get("unique") else uuid
         message = options | {"body": write_body(body)} | ({"key": key} if key else {})
         row = self._row(uuid, "queues/" + queue, message, _queue_settings(app, queue))
@@ -88,10 +91,15 @@ class Writer(_Encoder, ABC):
     @overload
     def enqueue[T](self, work: BoundTask[T]) -> OutboxJob[T, Job[T]]: ...
     @overload
-    def enqueue(self, work: Workflow) -> OutboxJob[Any, WorkflowJob]: ...
-    def enqueue(self, work: BoundTask[Any] | Workflow) -> OutboxJob[Any, Any]:
-        """Insert a call from `Task.bind`, a chain or a group. The errors are those of `send`."""
-        rows, ref = in_background(self._job_rows(work))
+    def enqueue(self, work: Workflow, *, id: str | None = None) -> OutboxJob[Any, WorkflowJob]: ...
+    def enqueue(self, work: BoundTask[Any] | Workflow, *, id: str | None = None) -> OutboxJob[Any, Any]:  # noqa: A002
+        """Insert a call from `Task.bind`, a chain or a group. The errors are those of `send`.
+
+        Args:
+            work: The call or the workflow.
+            id: A workflow's id, as in `Workflow.enqueue`. If other steps have it, the relay parks the row.
+        """
+        rows, ref = in_background(self._job_rows(work, id))
         self._insert(*rows)
         return OutboxJob(ref)
 
@@ -116,9 +124,9 @@ class AsyncWriter(_Encoder, ABC):
     @overload
     async def enqueue[T](self, work: BoundTask[T]) -> AsyncOutboxJob[T, AsyncJob[T]]: ...
     @overload
-    async def enqueue(self, work: Workflow) -> AsyncOutboxJob[Any, AsyncWorkflowJob]: ...
-    async def enqueue(self, work: BoundTask[Any] | Workflow) -> AsyncOutboxJob[Any, Any]:
+    async def enqueue(self, work: Workflow, *, id: str | None = None) -> AsyncOutboxJob[Any, AsyncWorkflowJob]: ...
+    async def enqueue(self, work: BoundTask[Any] | Workflow, *, id: str | None = None) -> AsyncOutboxJob[Any, Any]:  # noqa: A002
         """Insert a call from `Task.bind`, a chain or a group. See `Outbox.enqueue`."""
-        rows, ref = await self._job_rows(work)
+        rows, ref = await self._job_rows(work, id)
         await self._insert(*rows)
         return AsyncOutboxJob(ref)

@@ -15,11 +15,13 @@ Start a worker with `trimaran work MODULE:app`. Tasks run at least once.
 
 from trimaran.client.errors import DeadLetter, RetryLater, TaskFailed
 from trimaran.tasks.app import App
+from trimaran.tasks.handles import StepCounts, WorkflowStep
 from trimaran.tasks.hooks import Failure
 from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.middleware import Call, Middleware
 from trimaran.tasks.retries import RetryPolicy
 from trimaran.tasks.running import RunningTask, current_task
+from trimaran.tasks.signals import Signal
 from trimaran.tasks.task import PREVIOUS, BoundTask, Task
 from trimaran.tasks.worker import Worker
 from trimaran.tasks.workflows.builder import Workflow
@@ -39,10 +41,13 @@ __all__ = [
     "RetryLater",
     "RetryPolicy",
     "RunningTask",
+    "Signal",
+    "StepCounts",
     "Task",
     "TaskFailed",
     "Worker",
     "Workflow",
     "WorkflowJob",
+    "WorkflowStep",
     "current_task",
 ]

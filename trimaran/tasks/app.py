@@ -4,7 +4,7 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, Protocol, overload
+from typing import Any, Protocol, TypeForm, overload
 from weakref import WeakKeyDictionary
 
 lazy from sqlalchemy import URL, Engine
@@ -29,17 +29,21 @@ from trimaran.tasks.redefinition import Definition, current_origin
 from trimaran.tasks.retries import AttemptLimits, Backoff, RetryOn, RetryPolicy
 from trimaran.tasks.schedules import TaskSchedule, resume_schedules
 from trimaran.tasks.sending import send_batch, send_call
+from trimaran.tasks.signals import Signal, TimeoutFunction, task_name_of
 from trimaran.tasks.signature import CallBody
 from trimaran.tasks.task import BoundTask, Task, TaskOptions
 from trimaran.tasks.timing import schedule_times
+from trimaran.tasks.values.work import Work
 from trimaran.tasks.workflows.builder import Member, Workflow
 from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob, parse_id
+from trimaran.tasks.workflows.ref import WorkflowRef
 lazy from trimaran.outbox.database import Database
 
 preload()
 
 type OutboxDatabase = str | URL | Engine | Database
 """An alias is evaluated on demand, so `inspect.signature(App)` works without SQLAlchemy."""
+type ReturnedWork[T] = Work[T] | Coroutine[Any, Any, Work[T]]
 
 
 class App(Portable):
@@ -55,6 +59,8 @@ class App(Portable):
         queues: Queue settings by queue name, such as `{"payments": {"attempts_max": 10}}`. If the settings name a
             `dead_letter_queue`, the application also creates that queue. Workers consume a dead-letter queue only if a
             task names it in the task's `queue` option.
+        topics: The names of the topics to which tasks publish. A worker creates those that are missing, if its access
+            key may. `trimaran needs` lists them, and lets the worker's key publish to them.
         middleware: Functions that wrap both the enqueuing and the execution of every task, outermost first.
         enqueue_timeout: How long `enqueue` keeps retrying while the cluster is down, before it raises `Unavailable`.
             The default is one minute.
@@ -72,6 +78,7 @@ class App(Portable):
         ca: str | None = None,
         queue: str = "tasks",
         queues: Mapping[str, Settings] | None = None,
+        topics: Sequence[str] = (),
         middleware: Sequence[Middleware] = (),
         enqueue_timeout: Duration | None = None,
         workflow_fallback: bool = False,
@@ -80,6 +87,9 @@ class App(Portable):
         self.enqueue_timeout_s = None if enqueue_timeout is None else milliseconds(enqueue_timeout) / 1000
         if self.enqueue_timeout_s is not None and self.enqueue_timeout_s <= 0:
             raise ValueError(f"enqueue_timeout must be positive, not {enqueue_timeout!r}")
+        if isinstance(topics, str):
+            raise TypeError(f"topics must be a list, such as [{topics!r}]")
+        self.topics = sorted(set(topics))
         self.queue = queue
         self.queues = dict(queues or {})
         self.workflow_fallback = workflow_fallback
@@ -165,6 +175,8 @@ class App(Portable):
             return AsyncClient.from_blueprint(self._adopted)
         return AsyncClient(self.urls, key=self.key, ca=self._ca)
 
+    @overload
+    def task[**P, T](self, function: Callable[P, ReturnedWork[T]], /) -> Task[P, Any, T]: ...
     @overload
     def task[**P, T](self, function: Callable[P, Coroutine[Any, Any, T]], /) -> Task[P, Coroutine[Any, Any, T], T]: ...
     @overload
@@ -320,13 +332,41 @@ class App(Portable):
         """
         return Workflow(self, members, is_group=True, allow_failures=allow_failures)
 
+    def signal[T](self, name: str, value_type: TypeForm[T], *, queue: str = "") -> Signal[T]:
+        """Define a signal, for which a step can wait: `approval = app.signal("approval", bool)`.
+
+        Args:
+            name: The name under which it is sent: 1 to 100 letters, digits, hyphens and underscores.
+            value_type: The type of its value, such as `str` or a dataclass. The value is sent as JSON.
+            queue: The queue of the waiting steps, whose workers handle the timeouts. Defaults to the application's.
+
+        Raises:
+            ValueError: The name is invalid, or another signal has it.
+        """
+        task_name = task_name_of(name)
+        function = TimeoutFunction(type(None) if value_type is None else value_type)
+        options = queue or self.queue, None, None, None, None, None
+        definition = Definition(function, options, current_origin())
+        if task_name in self.tasks and not definition.may_replace(self._definitions[task_name]):
+            raise ValueError(f"a signal named {name} is already defined: rename one of them")
+        return Signal(self._define_task(task_name, definition), function.value_type)
+
     def workflow(self, workflow_id: str) -> WorkflowJob:
-        """Return a handle for an existing workflow, which any process may have enqueued."""
+        """Return a handle for an existing workflow, which any process may have enqueued. This makes no request.
+
+        Args:
+            workflow_id: The `id` of a handle, or the one that `enqueue` was given. If workflows of several queues have
+                it, the handle's methods raise `Conflict`. Then add the queue, as in `invoice-7:documents`.
+        """
         return WorkflowJob(parse_id(self, workflow_id))
 
     def aworkflow(self, workflow_id: str) -> AsyncWorkflowJob:
         """Like `workflow`, but return an `AsyncWorkflowJob`."""
         return AsyncWorkflowJob(parse_id(self, workflow_id))
+
+    def continuation(self, workflow_id: str, queue: str) -> WorkflowRef:
+        """Internal: return the reference to the workflow as which a job has continued."""
+        return WorkflowRef(self, f"{workflow_id}:{queue}", workflow_id, queue, is_stored=True)
 
     def on_start[W: WorkerHook](self, hook: W) -> W:
         """Register a regular or `async` function that each worker calls before it runs its first task.
@@ -373,6 +413,8 @@ async def _close_with_loop(client: AsyncClient) -> AsyncGenerator[None]:
 class _Decorator(Protocol):
     """The decorator that `@app.task(...)` returns."""
 
+    @overload
+    def __call__[**P, T](self, function: Callable[P, ReturnedWork[T]], /) -> Task[P, Any, T]: ...
     @overload
     def __call__[**P, T](
         self, function: Callable[P, Coroutine[Any, Any, T]], /

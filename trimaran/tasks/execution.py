@@ -22,16 +22,21 @@ from trimaran.tasks.retries import AttemptLimits, RetryPolicy, read_limits
 from trimaran.tasks.running import CURRENT, RunningTask
 from trimaran.tasks.schedules import is_obsolete
 from trimaran.tasks.signature import NO_RESULT, UnknownCall, read_body
-from trimaran.tasks.workflows.fallback.messages import CONTROL_TASK
+from trimaran.tasks.task import BoundTask
+from trimaran.tasks.workflows.builder import Workflow
+from trimaran.tasks.workflows.continuation import continue_as, plan_continuation
+from trimaran.tasks.workflows.fallback.messages import CONTROL_TASK, Run
 from trimaran.tasks.workflows.fallback.steps import handle_control
-from trimaran.tasks.workflows.plan import StepInfo
-from trimaran.tasks.workflows.steps import finish_step, read_call, start_step
+from trimaran.tasks.workflows.plan import Plan, StepInfo
+from trimaran.tasks.workflows.steps import encode_result, finish_step, read_call, start_step
 
 Outcome = Literal["done", "retry", "failed", "postponed", "interrupted"]
 """How an attempt ended. `failed` is final. `interrupted` means a lost lease, a cancelled job, or a shutdown."""
 DEPLOYMENT_S = 3600.0
 """A younger job whose task is unknown is postponed without using an attempt, as a deployment may be in progress."""
 POSTPONE_MAX_S = 30.0
+FLUSH_S = 1.0
+"""The longest time for which a task that a shutdown interrupts sends its last progress report."""
 log = logging.getLogger("trimaran")
 
 
@@ -78,6 +83,8 @@ class Execution:
         self.error: Exception | None = None
         self._running: RunningTask | None = None
         self._has_called_function = False
+        self._planned: tuple[object, Plan] | None = None
+        """The work that the function has returned, and its plan."""
 
     @property
     def failure(self) -> Failure | None:
@@ -135,18 +142,28 @@ class Execution:
         if failure is not None:
             raise failure
         CURRENT.set(running)
+        on_wait = partial(self._runner.on_wait, message)
+        if isinstance(step, Run):
+            # Middleware may ack a step to skip it. In the fallback engine, a plain ack would end the whole workflow.
+            finish = partial(finish_step, self._app, message, task, step, None, on_wait)
+            message.ack = lambda note=None: finish()  # type: ignore[method-assign]
         try:
             result = await self._app.apply_middleware(call, partial(self._call_function, call))
             if result is None and message.is_held and not self._has_called_function:
                 raise DeadLetter("the task has not run, because middleware returned None without awaiting call_next()")
+            if isinstance(result, BoundTask | Workflow):
+                return await continue_as(self._app, message, task.name, step, await self._plan(result), on_wait)
             if step is not None:
-                return await finish_step(self._app, message, task, step, result, partial(self._runner.on_wait, message))
-            note = task.signature.result_body(result, RESULT_BYTES_MAX)
+                return await finish_step(self._app, message, task, step, result, on_wait)
+            note = encode_result(task, result, RESULT_BYTES_MAX)
             message.result = marked(note, task.name)
             if note.startswith(NO_RESULT):
                 log.warning("task %s, job %d of %s has %r", task.name, message.id, message.queue.name, note)
         except BaseException as error:
             if _is_interruption(error, is_requested=message.is_lost or self._runner.is_interrupting):
+                if isinstance(error, asyncio.CancelledError) and message.is_held:
+                    with suppress(TimeoutError):
+                        await asyncio.wait_for(running.flush(), FLUSH_S)
                 raise
             await running.flush()
             if isinstance(error, Exception):
@@ -161,9 +178,17 @@ class Execution:
         else:
             result = await self._runner.run_blocking(call, partial(copy_context().run, _call_blocking, call))
         try:
-            return await complete(result, "task", partial(self._runner.run_async, call))
+            result = await complete(result, "task", partial(self._runner.run_async, call))
         except (SystemExit, KeyboardInterrupt) as error:
             raise _as_exception(error) from error
+        if isinstance(result, BoundTask | Workflow):
+            await self._plan(result)  # Inside the middleware, the new steps get the task's trace and context variables.
+        return result
+
+    async def _plan(self, work: BoundTask[Any] | Workflow) -> Plan:
+        if self._planned is None or self._planned[0] is not work:
+            self._planned = work, await plan_continuation(self._app, work)
+        return self._planned[1]
 
     def _unknown(self, reason: str) -> Exception:
         """Return the exception for a call that only a newer release of the application may be able to run."""

@@ -1,33 +1,43 @@
 """Jobs: handles for enqueued tasks, which give access to their results and progress."""
 
+from contextlib import suppress
 from functools import partial
 from operator import methodcaller
 from typing import Any, Protocol
 
 from trimaran.client.background import in_background
-from trimaran.client.blocking import Client
 from trimaran.client.client import AsyncClient
 from trimaran.client.codec import from_json
 from trimaran.client.errors import NotFound, TaskFailed
-from trimaran.client.options import Duration
+from trimaran.client.leases import now_s
+from trimaran.client.options import Duration, milliseconds
 from trimaran.client.pickling import Portable
 from trimaran.client.queues import AsyncQueue
 from trimaran.client.sent import Duplicate
 from trimaran.common.task_marks import task_checksum
 from trimaran.tasks.deadlocks import check_wait
+from trimaran.tasks.handles import AsyncHandle, Clients, Handle, StepCounts, StepPage, StepRequests
 from trimaran.tasks.ownership import stored_task
 from trimaran.tasks.pickling import TaskPickle
 from trimaran.tasks.signature import NoResult, Signature
-from trimaran.tasks.status import JobState, Status, observe, wait_until_ended
+from trimaran.tasks.status import CONTINUED, CONTINUED_NOTE, JobState, Status, observe, wait_until_ended
 
 
-class Clients(Protocol):
-    """The part of `App` that provides cluster connections."""
+class Continuation(StepRequests, Protocol):
+    """The workflow as which a job has continued."""
 
-    client: Client
+    async def result(self, client: AsyncClient, timeout: Duration | None) -> Any:
+        """Wait until it ends, and return its result."""
 
-    async def async_client(self) -> AsyncClient:
-        """Return the client of the running event loop."""
+    async def status(self, client: AsyncClient) -> Status:
+        """Return its current status."""
+
+
+class JobApp(Clients, Protocol):
+    """The part of `App` that jobs need."""
+
+    def continuation(self, workflow_id: str, queue: str) -> Continuation:
+        """Return the reference to a workflow."""
 
 
 class JobRef[T](Portable):
@@ -37,7 +47,7 @@ class JobRef[T](Portable):
     """
 
     def __init__(
-        self, app: Clients, signature: Signature, queue: str, message_id: int, *, is_checked: bool = False
+        self, app: JobApp, signature: Signature, queue: str, message_id: int, *, is_checked: bool = False
     ) -> None:
         self.app = app
         self.signature = signature
@@ -45,6 +55,7 @@ class JobRef[T](Portable):
         self.id = int(message_id)
         self.duplicate = isinstance(message_id, Duplicate)
         self._is_checked = is_checked
+        self._workflow: Continuation | None = None
 
     def __reduce__(self) -> tuple[Any, ...]:
         state = {"duplicate": self.duplicate, "_is_checked": self._is_checked}
@@ -63,7 +74,15 @@ class JobRef[T](Portable):
         state = await observe(client, self.queue, self.id, wait_s)
         if state.task_checksum not in (None, task_checksum(self.signature.name)):
             raise self._not_found()
+        if state.workflow:
+            self._workflow = self.app.continuation(state.workflow, state.queue)
         return state
+
+    async def _continuation(self, client: AsyncClient) -> Continuation | None:
+        """Return the workflow as which the job has continued, if any."""
+        if self._workflow is None and (await self._observe(client)).note == CONTINUED_NOTE and not self._workflow:
+            raise _missing("workflow", f"Job {self.id} of {self.queue} has no workflow", CONTINUED.capitalize())
+        return self._workflow
 
     async def _checked_queue(self, client: AsyncClient) -> AsyncQueue[Any]:
         if not self._is_checked:
@@ -71,31 +90,64 @@ class JobRef[T](Portable):
         return client.queue(self.queue, str)
 
     def _not_found(self) -> NotFound:
-        problem = {
-            "type": "urn:trimaran:message-not-found",
-            "title": f"Task {self.signature.name} has no job {self.id} in queue {self.queue}",
-            "remedy": "Get the handle from the task that enqueued the job",
-        }
-        return NotFound(404, problem)
+        title = f"Task {self.signature.name} has no job {self.id} in queue {self.queue}"
+        return _missing("message", title, "Get the handle from the task that enqueued the job")
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> T:
         """Wait until the job ends, and return its result."""
         check_wait([self.queue], timeout)
-        state = await wait_until_ended(partial(self._observe, client), timeout)
+        started_s = now_s()
+        result: T
+        if self._workflow is None:
+            state = await wait_until_ended(partial(self._observe, client), timeout)
+        if self._workflow is not None:
+            rest_s = None if timeout is None else max(0.0, started_s + milliseconds(timeout) / 1000 - now_s())
+            result = await self._workflow.result(client, rest_s)
+            return result
         try:
-            result: T = self.signature.read_result(state.result_note(self.signature.name))
+            result = self.signature.read_result(state.result_note(self.signature.name))
         except NoResult as error:
             raise TaskFailed(self.signature.name, str(error)) from None
         return result
 
     async def status(self, client: AsyncClient) -> Status:
         """Return the job's current status."""
-        return (await self._observe(client)).status
+        if self._workflow is None:
+            status = (await self._observe(client)).status
+        return status if self._workflow is None else await self._workflow.status(client)
 
     async def progress(self, client: AsyncClient) -> Any:
         """Return the job's latest progress report. Returns None if there is no report, or if the job has succeeded."""
-        state = await self._observe(client)
-        return None if state.status == "succeeded" or state.note is None else from_json(state.note, Any)
+        if self._workflow is None:
+            state = await self._observe(client)
+        if self._workflow is None:
+            has_report = state.status != "succeeded" and state.note not in (None, CONTINUED_NOTE)
+            return from_json(state.note or "", Any) if has_report else None
+        start: int | None = 0
+        with suppress(NotFound):
+            while start is not None:
+                steps, start = await self._workflow.steps(client, start)
+                for step in steps:
+                    if step.progress is not None:
+                        return step.progress
+        return None
+
+    async def counts(self, client: AsyncClient, name: str | None) -> StepCounts:
+        """Count the steps as which the job has continued."""
+        workflow = await self._continuation(client)
+        return StepCounts() if workflow is None else await workflow.counts(client, name)
+
+    async def steps(self, client: AsyncClient, start: int) -> StepPage:
+        """Return a page of the steps as which the job has continued."""
+        workflow = await self._continuation(client)
+        return ([], None) if workflow is None else await workflow.steps(client, start)
+
+    async def signal(self, client: AsyncClient, name: str, value: str, replace: bool) -> None:
+        """Send a signal to the workflow as which the job has continued."""
+        if (workflow := await self._continuation(client)) is None:
+            remedy = "Send the signal later, or enqueue the job as app.chain(call), which keeps an early signal"
+            raise _missing("workflow", f"Job {self.id} of {self.queue} has not continued as a workflow", remedy)
+        await workflow.signal(client, name, value, replace)
 
     async def cancel(self, client: AsyncClient) -> None:
         """Cancel the job.
@@ -120,14 +172,20 @@ class JobRef[T](Portable):
         return await (await self._checked_queue(client)).history(self.id)
 
 
-class Job[T]:
-    """A handle for an enqueued task, returned by `Task.enqueue`.
+def _missing(kind: str, title: str, remedy: str) -> NotFound:
+    return NotFound(404, {"type": f"urn:trimaran:{kind}-not-found", "title": title, "remedy": remedy})
+
+
+class Job[T](Handle):
+    """A handle for an enqueued task, returned by `Task.enqueue`. If the task returns work, the handle follows that.
 
     Attributes:
         id: The id of the task's message. Pass it to `Task.job` to get a handle in another process.
         queue: The name of the job's queue.
         duplicate: Whether `enqueue` returned an existing job, because of a unique key or deduplication.
     """
+
+    _ref: JobRef[T]
 
     def __init__(self, ref: JobRef[T]) -> None:
         self._ref = ref
@@ -168,7 +226,10 @@ class Job[T]:
         return in_background(self._ref.status(self._client))
 
     def progress(self) -> Any:
-        """Return the task's latest progress report, or None if it has not reported any or has completed."""
+        """Return the task's latest progress report, or None if it has not reported any or has completed.
+
+        If the task has returned work, this is the report of the first unfinished step that has one.
+        """
         return in_background(self._ref.progress(self._client))
 
     def cancel(self) -> None:
@@ -190,8 +251,10 @@ class Job[T]:
         return f"<job {self.id} of {self.queue}: {self._ref.signature.name}>"
 
 
-class AsyncJob[T]:
+class AsyncJob[T](AsyncHandle):
     """The asyncio version of `Job`, returned by `Task.aenqueue`."""
+
+    _ref: JobRef[T]
 
     def __init__(self, ref: JobRef[T]) -> None:
         self._ref = ref

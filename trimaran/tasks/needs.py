@@ -24,14 +24,18 @@ def queues(app: App) -> dict[str, dict[str, Any]]:
 def grants(app: App, programs: Collection[Program]) -> dict[str, list[str]]:
     """Return the roles that an access key needs in order to run the application as a worker, a producer, or both.
 
-    Each role maps to the names of the queues or schedules on which the access key needs that role.
+    Each role maps to the names of the queues, topics or schedules on which the access key needs that role.
     """
     patterns: dict[str, list[str]] = {}
-    if "producer" in programs or app.outbox is not None:
-        # A worker also needs the producer role if the application has an outbox, because the worker sends the outbox's
-        # rows to the queues.
+    if (
+        "producer" in programs
+        or app.outbox is not None
+        or any(task.signature.returns_work for task in app.tasks.values())
+    ):
+        # A worker sends the rows of an outbox, and the work that tasks return.
         patterns["producer"] = task_queues(app)
     if "worker" in programs:
+        patterns["producer"] = [*patterns.get("producer", ()), *(f"topics/{name}" for name in app.topics)]
         patterns["consumer"] = task_queues(app)
         patterns["viewer"] = [f"schedules/{name}" for name in sorted(named_schedules(app))]
         # A worker reads each dead-letter queue's settings, to check that the queue exists and is set up as declared.

@@ -33,6 +33,7 @@ class Application(Protocol):
 
     queue: str
     queues: dict[str, Settings]
+    topics: list[str]
     tasks: dict[str, Task[Any, Any, Any]]
     attempt_limits: dict[str, AttemptLimits]
 
@@ -113,7 +114,7 @@ def final_settings(app: Application, name: str) -> dict[str, Any]:
 
 
 async def set_up_worker_queues(app: Application, client: AsyncClient, chosen: Sequence[str] = ()) -> list[str]:
-    """Create or update a worker's queues, and return the names of the queues that the worker should consume.
+    """Create or update a worker's queues and topics, and return the names of the queues that the worker should consume.
 
     The queues are those in `chosen`. If `chosen` is empty, they are those that `worker_queues` returns. In that case,
     the application's default queue is skipped if no task uses the queue and the access key may not set the queue up.
@@ -128,6 +129,11 @@ async def set_up_worker_queues(app: Application, client: AsyncClient, chosen: Se
             log.debug("the default queue %s is not available, and no task uses it", name)
         else:
             names.append(name)
+    for name in app.topics:
+        try:
+            await client.topic(name).create()
+        except APIError as refusal:  # Only the tasks that publish to it are affected.
+            warn_once(client.nodes, f"cannot set up the topic {name}: {refusal}")
     return names
 
 

@@ -5,11 +5,12 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any
 
-from trimaran.client.codec import to_json
+from trimaran.client.codec import from_json, to_json
 from trimaran.client.errors import RetryLater, TrimaranError
 from trimaran.client.messages import NOTE_BYTES_MAX, AsyncMessage
 from trimaran.client.pickling import ProcessBound
 from trimaran.tasks.retries import AttemptLimits, RetryPolicy
+from trimaran.tasks.status import observe
 
 PROGRESS_INTERVAL_S = 0.2
 """Minimum interval between a task's progress reports, because every replica writes each one to disk."""
@@ -40,6 +41,8 @@ class RunningTask(ProcessBound):
         self.queue = message.queue.name
         self.sent_at = message.sent_at
         self._note: str | None = None
+        """The report that has not been sent yet."""
+        self._latest: str | None = None
         self._reporter: asyncio.Task[None] | None = None
 
     @property
@@ -65,11 +68,33 @@ class RunningTask(ProcessBound):
         note = to_json(value)
         if (size := len(note.encode())) > NOTE_BYTES_MAX:
             raise ValueError(f"a progress report has at most {NOTE_BYTES_MAX} bytes, not {size}: report less")
-        self._note = note
+        self._note = self._latest = note
         self._loop.call_soon_threadsafe(self._start_reporter)
+
+    def last_progress(self) -> Any:
+        """Return the job's latest progress report, also of an earlier attempt, or None. A long task can resume from it.
+
+        The report arrives as plain JSON. After a crash, the reports of the last moments may be missing.
+
+        Raises:
+            RuntimeError: The caller is an `async` task, which must await `alast_progress`.
+        """
+        if asyncio._get_running_loop() is self._loop:
+            raise RuntimeError("last_progress() would block the worker: write `await current_task().alast_progress()`")
+        return asyncio.run_coroutine_threadsafe(self._read_progress(), self._loop).result()
+
+    async def alast_progress(self) -> Any:
+        """The asyncio version of `last_progress`."""
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._read_progress(), self._loop))
+
+    async def _read_progress(self) -> Any:
+        note = self._latest or (await observe(self._message.queue.client, self.queue, self.id)).note
+        return None if note is None else from_json(note, Any)
 
     async def flush(self) -> None:
         """Wait until the latest progress report has been sent."""
+        if self._note is not None:  # An `async` task may have ended before the event loop started the reporter.
+            self._start_reporter()
         while self._reporter is not None and not self._reporter.done():
             await asyncio.wait({self._reporter})
 

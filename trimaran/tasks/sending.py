@@ -15,6 +15,7 @@ from trimaran.client.queues import AsyncQueue
 from trimaran.client.sent import Duplicate, message_ids
 from trimaran.client.tracing import TRACE_ATTRIBUTES
 from trimaran.tasks.middleware import Call
+from trimaran.tasks.signals import Wait
 from trimaran.tasks.signature import CallBody, write_body
 from trimaran.tasks.task import BoundTask, Task, TaskOptions
 from trimaran.tasks.unique import DEDUP_ID_BYTES_MAX, KEY_BYTES_MAX, check_key_is_free, has_unscoped_job, scoped
@@ -103,6 +104,13 @@ async def encode_call(app: Producer, bound: BoundTask[Any], arguments: dict[str,
     return encoded[-1]
 
 
+async def encode_job(app: Producer, bound: BoundTask[Any]) -> EncodedCall:
+    """Like `encode_call`, for a call that is not a step."""
+    if isinstance(bound, Wait):
+        raise TypeError(f"only a step can wait for the signal {bound.signal}: put the call into app.chain()")
+    return await encode_call(app, bound, bound.copy_arguments())
+
+
 async def send_batch(
     app: Producer, client: AsyncClient, calls: Sequence[BoundTask[Any]], idempotency_key: str | None
 ) -> list[tuple[str, int]]:
@@ -114,7 +122,7 @@ async def send_batch(
     for bound in calls:
         if not isinstance(bound, BoundTask):
             raise TypeError(f"a batch consists of calls such as task.bind(7), not {bound!r:.100}")
-        encoded.append(await encode_call(app, bound, bound.copy_arguments()))
+        encoded.append(await encode_job(app, bound))
         if idempotency_key is not None:
             # A retry has other spans, but must have an identical body. The node copies these headers to the messages.
             attributes = encoded[-1].options.get("attributes", {})

@@ -3,6 +3,7 @@
 import inspect
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from copy import copy
 from functools import cached_property
 from types import FunctionType, GenericAlias
 from typing import Any
@@ -14,6 +15,7 @@ from trimaran.client.values.annotations import Scope, enclosing_names, signature
 from trimaran.client.values.hints import Hint, resolve
 from trimaran.tasks.values.codec import ValueCodec
 from trimaran.tasks.values.shapes import Shape, UnknownShape
+from trimaran.tasks.values.work import item_type, mentions_work, without_work
 
 TYPED = "typed result: "
 """Prefix of a note that holds a result together with the shape of its types. No JSON text begins like it."""
@@ -90,6 +92,11 @@ class Signature:
     def has_parameters(self) -> bool:
         """Whether the function takes any arguments."""
         return bool(self._signature.parameters)
+
+    @property
+    def returns_work(self) -> bool:
+        """Whether the return type names a call or a workflow."""
+        return mentions_work(self._hints["return"].type)
 
     def is_variadic(self, name: str) -> bool:
         """Whether a parameter is that for `*args` or `**kwargs`."""
@@ -179,6 +186,12 @@ class Signature:
         """Decode the note of `result_body`. Raises `NoResult` if the result could not be stored."""
         return read_note(note, self._result_codec)
 
+    def read_input(self, name: str, note: str, depth: int) -> Any:
+        """Decode an unknown task's result by the hint of the input `name`. `depth` counts the groups around it."""
+        parameter, is_item, _ = name.partition("[")
+        kind = self._hints[parameter].type if parameter in self._hints else Any
+        return read_unknown(note, depth + bool(is_item), kind, self.classes)
+
     def _unpacked(self, name: str, value: Any, is_bound: bool) -> Any:
         """Return the tuple of a `*args` parameter as the list that it is decoded as."""
         is_variadic = (
@@ -203,7 +216,9 @@ class Signature:
 
     @cached_property
     def _result_codec(self) -> ValueCodec:
-        return ValueCodec(self._hints["return"], self.classes, is_strict=False, is_result=True)
+        hint = copy(self._hints["return"])
+        hint.type = without_work(hint.type)
+        return ValueCodec(hint, self.classes, is_strict=False, is_result=True)
 
     @cached_property
     def _signature(self) -> inspect.Signature:
@@ -261,6 +276,14 @@ def read_note(note: str, codec: ValueCodec) -> Any:
     if not note.startswith(TYPED):
         return codec.decode(note, None)
     return codec.decode(*msgspec.json.decode(note[len(TYPED) :], type=tuple[msgspec.Raw, Shape]))
+
+
+def read_unknown(note: str, depth: int, kind: Any = Any, classes: Callable[[], Mapping[str, type]] = dict) -> Any:
+    """Decode an unknown task's result as an item of `kind` at `depth`. What that does not cover stays plain JSON."""
+    hint = Hint()
+    hint.type = item_type(kind, depth)
+    hint.has_unknown = True
+    return read_note(note, ValueCodec(hint, classes, is_strict=False, is_result=True))
 
 
 def no_result(cause: str) -> str:

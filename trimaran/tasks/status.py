@@ -19,6 +19,8 @@ Status = Literal["ready", "delayed", "running", "succeeded", "failed", "cancelle
 PENDING = ("ready", "delayed", "running")
 OUTAGE_POLL_S = 0.2
 FORGOTTEN = "its outcome is no longer stored: increase the queue's history setting"
+CONTINUED = "the task continued as other work, whose workflow is no longer stored or is that of the task's step"
+CONTINUED_NOTE = "no result: the task continued as other work"
 _STATES: dict[str, Status] = {"ready": "ready", "delayed": "delayed", "leased": "running", "dead": "failed"}
 _FINAL_STATES: dict[str, Status] = {
     "acked": "succeeded",
@@ -40,6 +42,8 @@ class JobState(NamedTuple):
     reason: str = ""
     task_checksum: int | None = None
     """Identifies the task that has stored the note, if that is a marked result."""
+    workflow: str = ""
+    """The id of the workflow in `queue` as which the job has continued. If it is set, that workflow has the status."""
 
     def result_note(self, name: str) -> str:
         """Return the note of a job that has ended. Raises `TaskFailed` if it has no result."""
@@ -62,6 +66,10 @@ async def observe(client: BaseClient, queue: str, job: int | str, wait_s: float 
     job_id = found["message_id"]
     note, checksum = split_mark(found["note"]) if "note" in found else (None, None)
     checksum = found.get("task_checksum", checksum)
+    if "workflow" in found:
+        return JobState("unknown", queue, job_id, note, task_checksum=checksum, workflow=found["workflow"])
+    if note == CONTINUED_NOTE:
+        return JobState("unknown", queue, job_id, note, CONTINUED, checksum)
     if found["state"] != "gone":
         return JobState(_STATES[found["state"]], queue, job_id, note, found.get("reason", ""))
     final = found["fate"]
@@ -70,7 +78,8 @@ async def observe(client: BaseClient, queue: str, job: int | str, wait_s: float 
     # A worker may have finished the job in the other queue, for example by a late ack.
     if final.get("state") == "acked":
         with suppress(NotFound):
-            if (later := await observe(client, final["queue"], final["message_id"])).note is not None:
+            later = await observe(client, final["queue"], final["message_id"])
+            if later.workflow or later.note is not None:
                 return later
     status = _FINAL_STATES.get(final["event"], "unknown")
     reason = final.get("reason") or (FORGOTTEN if status == "unknown" else f"the job was {final['event']}")

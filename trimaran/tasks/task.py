@@ -9,11 +9,12 @@ from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
 from trimaran.client.options import Options
 from trimaran.client.pickling import Portable
-from trimaran.tasks.jobs import AsyncJob, Clients, Job, JobRef
+from trimaran.tasks.jobs import AsyncJob, Job, JobApp, JobRef
 from trimaran.tasks.pickling import TaskPickle
 from trimaran.tasks.retries import RetryPolicy
 from trimaran.tasks.signature import Signature
 from trimaran.tasks.values.codec import Previous
+from trimaran.tasks.values.work import Unbound, Work
 
 
 class _Previous(Previous):
@@ -35,7 +36,7 @@ class TaskOptions(Options, total=False):
     """Identifies this call across your own retries. Enqueuing it again within ten minutes returns the same job."""
 
 
-class TaskSender(Clients, Protocol):
+class TaskSender(JobApp, Protocol):
     """The part of `App` that enqueues tasks."""
 
     async def send(
@@ -44,11 +45,11 @@ class TaskSender(Clients, Protocol):
         """Enqueue a call, and return the queue name and the message id."""
 
 
-class Task[**P, R, T](Portable):
+class Task[**P, R, T](Portable, Unbound):
     """A function registered with `@app.task`.
 
     `P` is the function's parameters and `R` its return type. `T` is the type of a job's result, which for an `async`
-    function is the awaited value.
+    function is the awaited value. The methods remove calls and workflows from a union such as `BoundTask[int] | int`.
 
     Attributes:
         app: The application that the task belongs to.
@@ -82,7 +83,7 @@ class Task[**P, R, T](Portable):
         """
         return TaskWithOptions(self, options)
 
-    def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[T]:
+    def enqueue[V](self: Task[P, R, V | Work[object]], *args: P.args, **kwargs: P.kwargs) -> Job[V]:
         """Enqueue a call, and return its job once a majority of the replicas has it on disk.
 
         The queue is created if it does not exist.
@@ -94,15 +95,15 @@ class Task[**P, R, T](Portable):
         """
         return self.using().enqueue(*args, **kwargs)
 
-    async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> AsyncJob[T]:
+    async def aenqueue[V](self: Task[P, R, V | Work[object]], *args: P.args, **kwargs: P.kwargs) -> AsyncJob[V]:
         """The asyncio version of `enqueue`."""
         return await self.using().aenqueue(*args, **kwargs)
 
-    def bind(self, *args: P.args, **kwargs: P.kwargs) -> BoundTask[T]:
+    def bind[V](self: Task[P, R, V | Work[object]], *args: P.args, **kwargs: P.kwargs) -> BoundTask[V]:
         """Return a call without enqueuing it, for `App.enqueue_batch`, `App.chain` or `App.group`."""
         return self.using().bind(*args, **kwargs)
 
-    def job(self, job_id: int, *, queue: str | None = None) -> Job[T]:
+    def job[V](self: Task[P, R, V | Work[object]], job_id: int, *, queue: str | None = None) -> Job[V]:
         """Return a handle for an existing job, which any process may have enqueued.
 
         If the id is that of another task's job, the handle's methods raise `NotFound`. A job that was removed without a
@@ -114,11 +115,11 @@ class Task[**P, R, T](Portable):
         """
         return Job(JobRef(self.app, self.signature, queue or self.queue, job_id))
 
-    def ajob(self, job_id: int, *, queue: str | None = None) -> AsyncJob[T]:
+    def ajob[V](self: Task[P, R, V | Work[object]], job_id: int, *, queue: str | None = None) -> AsyncJob[V]:
         """Like `job`, but return an `AsyncJob`."""
         return AsyncJob(JobRef(self.app, self.signature, queue or self.queue, job_id))
 
-    def enqueued(self, queue: str, job_id: int) -> JobRef[T]:
+    def enqueued(self, queue: str, job_id: int) -> JobRef[Any]:
         """Internal: return the reference to a job of this task that has just been enqueued."""
         return JobRef(self.app, self.signature, queue, job_id, is_checked=True)
 
@@ -129,28 +130,31 @@ class Task[**P, R, T](Portable):
         return f"<task {self.name}>"
 
 
-class TaskWithOptions[**P, T]:
+class TaskWithOptions[**P, T](Unbound):
     """A task with options for enqueuing, returned by `Task.using`."""
 
     def __init__(self, task: Task[P, Any, T], options: TaskOptions) -> None:
         self._task = task
         self._options = options
 
-    def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[T]:
+    def __repr__(self) -> str:
+        return repr(self._task)
+
+    def enqueue[V](self: TaskWithOptions[P, V | Work[object]], *args: P.args, **kwargs: P.kwargs) -> Job[V]:
         """Enqueue a call with these options. See `Task.enqueue`."""
         arguments = self._task.signature.bind(args, kwargs)
         app = self._task.app
         queue, job_id = in_background(app.send(app.client.core, self._task, arguments, self._options))
         return Job(self._task.enqueued(queue, job_id))
 
-    async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> AsyncJob[T]:
+    async def aenqueue[V](self: TaskWithOptions[P, V | Work[object]], *args: P.args, **kwargs: P.kwargs) -> AsyncJob[V]:
         """The asyncio version of `enqueue`."""
         arguments = self._task.signature.bind(args, kwargs)
         app = self._task.app
         queue, job_id = await app.send(await app.async_client(), self._task, arguments, self._options)
         return AsyncJob(self._task.enqueued(queue, job_id))
 
-    def bind(self, *args: P.args, **kwargs: P.kwargs) -> BoundTask[T]:
+    def bind[V](self: TaskWithOptions[P, V | Work[object]], *args: P.args, **kwargs: P.kwargs) -> BoundTask[V]:
         """Return a call with these options, without enqueuing it. See `Task.bind`."""
         return BoundTask(self._task, self._task.signature.bind(args, kwargs), self._options)
 
@@ -160,10 +164,10 @@ class TaskWithOptions[**P, T]:
         return BoundTask(self._task, signature.bind((PREVIOUS,) if signature.has_parameters else (), {}), self._options)
 
 
-class BoundTask[T]:
+class BoundTask[T](Work[T]):
     """A call of a task that has not been enqueued, returned by `Task.bind`. It can be used any number of times."""
 
-    def __init__(self, task: Task[Any, Any, T], arguments: dict[str, Any], options: TaskOptions) -> None:
+    def __init__(self, task: Task[Any, Any, Any], arguments: dict[str, Any], options: TaskOptions) -> None:
         self.task = task
         self._arguments = arguments
         self.options = options

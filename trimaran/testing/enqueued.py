@@ -11,10 +11,10 @@ from trimaran.client.client import AsyncClient
 from trimaran.client.errors import APIError
 from trimaran.tasks.app import App
 from trimaran.tasks.middleware import Call
-from trimaran.tasks.signature import DETAILS_MARK, NoResult, UnknownCall, read_body
+from trimaran.tasks.signature import DETAILS_MARK, NoResult, read_body
 from trimaran.tasks.workflows import plan, results
 from trimaran.tasks.workflows.fallback.messages import ARGUMENT, CONTROL_TASK
-from trimaran.tasks.workflows.inputs import give_inputs
+from trimaran.tasks.workflows.inputs import give_inputs, input_reader
 from trimaran.tasks.workflows.steps import read_call
 
 
@@ -84,9 +84,10 @@ class JobLog:
                 names = {name.partition("[")[0] for name in inputs}
                 arguments |= {name: value for name, value in message["arguments"].items() if name in names}
             elif inputs:
-                with suppress(APIError, NoResult, UnknownCall):
+                with suppress(APIError, NoResult):
                     path = f"{client.queue(queue).path}/messages/{message['message_id']}/input"
-                    give_inputs(arguments, inputs, await results.fetch(client, path, self._app.tasks))
+                    read_unknown = input_reader(self._app.tasks[body.task].signature, given, inputs)
+                    give_inputs(arguments, inputs, await results.fetch(client, path, self._app.tasks, read_unknown))
         else:
             arguments = {
                 name: msgspec.json.decode(text)

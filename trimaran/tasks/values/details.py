@@ -27,7 +27,7 @@ def details_of(value: Any) -> Details | None:
     if type(value) in EXACT:
         return None
     own = _own_details(value)
-    parts = {step: details for step, part in _parts(value) if (details := details_of(part))}
+    parts = {step: details for step, part in parts_of(value) if (details := details_of(part))}
     return [own, parts] if own or parts else None
 
 
@@ -37,7 +37,7 @@ def with_details(value: Any, details: Details | None) -> Any:
         return value
     own, of_parts = details
     if of_parts:
-        value = _with_parts(value, [with_details(part, of_parts.get(step)) for step, part in _parts(value)])
+        value = _with_parts(value, [with_details(part, of_parts.get(step)) for step, part in parts_of(value)])
     match own:
         case None:
             return value
@@ -61,7 +61,7 @@ def _own_details(value: Any) -> list[Any] | None:
     return [type(value).__name__] if type(value) in _DICTIONARIES.values() else None
 
 
-def _parts(value: Any) -> list[tuple[str, Any]]:
+def parts_of(value: Any) -> list[tuple[str, Any]]:
     """Return the parts of a value with their steps, which do not depend on the order of fields or of a set."""
     if is_record(type(value)):
         return [(f".{name}", part) for name, part in fields_of(value).items()]
@@ -74,7 +74,7 @@ def _parts(value: Any) -> list[tuple[str, Any]]:
 
 
 def _with_parts(value: Any, parts: list[Any]) -> Any:
-    """Return the value with new parts, which are in the order of `_parts`."""
+    """Return the value with new parts, which are in the order of `parts_of`."""
     kind: Any = type(value)
     if is_record(kind):
         for (name, old), new in zip(fields_of(value).items(), parts, strict=True):

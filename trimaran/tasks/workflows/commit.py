@@ -26,7 +26,7 @@ async def commit(message: AsyncMessage[str], completion: Completion, idempotency
     try:
         await completion(idempotency_key)
     except APIError as rejection:
-        if rejection.error_type == "stale-receipt":
+        if rejection.error_type in ("stale-receipt", "workflow-cancelled"):
             client.leases.untrack(message)
             raise LeaseLost(f"cannot ack {message!r}: its lease was lost, so the next step was not sent") from rejection
         message._may_be_acked = False

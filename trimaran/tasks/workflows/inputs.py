@@ -3,10 +3,12 @@
 An *input* is the name of a parameter, or `args[0]` or `kwargs[name]` for an item of a variadic one.
 """
 
+from functools import partial
 from typing import Any
 
-from trimaran.tasks.signature import Arguments, CallBody, Signature
+from trimaran.tasks.signature import Arguments, CallBody, Signature, read_unknown
 from trimaran.tasks.task import PREVIOUS
+from trimaran.tasks.workflows.results import UnknownReader
 
 
 def take_inputs(signature: Signature, arguments: dict[str, Any]) -> list[str]:
@@ -29,6 +31,11 @@ def read_arguments(signature: Signature, call: CallBody, inputs: list[str]) -> A
     for name in inputs:
         (call.arguments or {}).pop(name, None)
     return signature.read(call)
+
+
+def input_reader(signature: Signature, arguments: Arguments, inputs: list[str]) -> UnknownReader:
+    """Return the function that decodes the result of a task that is not registered, by the first input's hint."""
+    return partial(signature.read_input, inputs[0]) if inputs and arguments.is_bound else read_unknown
 
 
 def give_inputs(arguments: dict[str, Any], inputs: list[str], value: Any) -> None:

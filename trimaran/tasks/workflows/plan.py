@@ -33,6 +33,7 @@ class Step(msgspec.Struct):
     call: CallBody
     options: dict[str, Any]
     inputs: list[str]
+    signal: str = ""
 
 
 class Group(msgspec.Struct):
@@ -46,7 +47,7 @@ Chain = list[Step | Group]
 
 
 class Plan(msgspec.Struct):
-    """One run of a workflow. It belongs to the queue of its last step, and is labelled with that step's task."""
+    """One run of a workflow. It belongs to the queue of its last step, and is labelled with its first step's task."""
 
     id: str
     chain: Chain
@@ -56,19 +57,27 @@ class Plan(msgspec.Struct):
     allows_failures: bool
     total_bytes: int = 0
     """About the size of its messages."""
+    signals: set[str] = set()
+    has_chosen_id: bool = False
 
     @property
     def handle_id(self) -> str:
         """The id that `App.workflow` takes."""
-        return f"{self.id}:{self.queue}"
+        return self.id if self.has_chosen_id else f"{self.id}:{self.queue}"
 
-    def parts(self) -> Iterator[dict[str, Any]]:
-        """Yield the bodies of the requests that upload it, in order."""
+    def uploads(self) -> Iterator[dict[str, Any]]:
+        """Yield the bodies of the requests that upload it as a new workflow, in order."""
+        # Middleware may give each repetition other attributes, such as the id of a web request.
+        fields = {"name": label(self.name)} | ({"ignore_attributes": True} if self.has_chosen_id else {})
+        return (part | fields for part in self.parts("result"))
+
+    def parts(self, use: Use) -> Iterator[dict[str, Any]]:
+        """Yield its nodes in parts that each fit into a request. `use` applies to its result."""
         nodes = list[dict[str, Any]]()
         first = 0
         total = 0
-        common = {"name": _label(self.name), "total_bytes": self.total_bytes}
-        for node in _nodes(self.chain, "result"):
+        common = {"total_bytes": self.total_bytes}
+        for node in _nodes(self.chain, use):
             size = len(msgspec.json.encode(node))
             if nodes and (len(nodes) == PART_NODES_MAX or total + size > PART_BYTES_MAX):
                 yield common | {"first": first, "nodes": nodes}
@@ -97,7 +106,8 @@ def _nodes(chain: Chain, last_use: Use) -> Iterator[dict[str, Any]]:
         else:
             info = msgspec.Raw(msgspec.json.encode(StepInfo(use, node.inputs)))
             call = msgspec.structs.replace(node.call, arguments=(node.call.arguments or {}) | {ARGUMENT: info})
-            yield {"queue": node.queue, "name": _label(call.task), "message": node.options | {"body": write_body(call)}}
+            step = {"queue": node.queue, "name": label(call.task), "message": node.options | {"body": write_body(call)}}
+            yield step | {"signal": node.signal} if node.signal else step
 
 
 def _count(chain: Chain) -> int:
@@ -107,5 +117,6 @@ def _count(chain: Chain) -> int:
     return header + len(chain) + sum(inner)
 
 
-def _label(name: str) -> str:
+def label(name: str) -> str:
+    """Return a task's name as the cluster stores it with a step."""
     return name.encode()[:LABEL_BYTES_MAX].decode(errors="ignore")

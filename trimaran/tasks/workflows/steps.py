@@ -12,12 +12,13 @@ from trimaran.client.messages import AsyncMessage
 from trimaran.tasks.ownership import RESULT_BYTES_MAX, marked
 from trimaran.tasks.signature import NO_RESULT, Arguments, CallBody, NoResult, limit_note
 from trimaran.tasks.task import Task
+from trimaran.tasks.values.work import find_work
 from trimaran.tasks.workflows import results
 from trimaran.tasks.workflows.application import WorkflowApp
 from trimaran.tasks.workflows.commit import TEMPORARY, commit_when_possible
 from trimaran.tasks.workflows.fallback import steps as fallback
 from trimaran.tasks.workflows.fallback.messages import Run
-from trimaran.tasks.workflows.inputs import give_inputs, read_arguments
+from trimaran.tasks.workflows.inputs import give_inputs, input_reader, read_arguments
 from trimaran.tasks.workflows.plan import ARGUMENT, StepInfo
 
 RETRY_S = 1.0
@@ -41,7 +42,8 @@ async def start_step(
     path = f"{message.queue.path}/messages/{message.id}/input"
     try:
         if step.inputs:
-            give_inputs(arguments, step.inputs, await results.fetch(client, path, app.tasks))
+            read_unknown = input_reader(task.signature, arguments, step.inputs)
+            give_inputs(arguments, step.inputs, await results.fetch(client, path, app.tasks, read_unknown))
         else:
             await client.nodes.request("GET", path + "?check_only=true")
     except NoResult as error:
@@ -63,6 +65,17 @@ async def start_step(
             raise DeadLetter("the step has no input, because it is a copy or its workflow was deleted") from None
 
 
+def encode_result(task: Task[Any, Any, Any], value: Any, bytes_max: int) -> str:
+    """Return the note for the result of a job or a step. Raises `DeadLetter` if it has work that would never run."""
+    note = task.signature.result_body(value, bytes_max)
+    if note.startswith(NO_RESULT) and (work := find_work(value)) is not None:
+        raise DeadLetter(
+            f"the task's result has {work!r}, which would never run: return one call, such as task.bind(7) or "
+            "signal.wait(), one app.chain(…) or one app.group(…)"
+        )
+    return note
+
+
 async def finish_step(
     app: WorkflowApp,
     message: AsyncMessage[str],
@@ -72,8 +85,10 @@ async def finish_step(
     on_wait: Callable[[], None],
 ) -> None:
     """Ack a step whose function has returned `value`, and store that if the workflow needs it. Waits if necessary."""
+    if value is None and not (message.is_held or message.is_lost):
+        return None  # Middleware has settled the message. After an ack, the step's result is None.
     header = results.header_of(task)
-    note = task.signature.result_body(value, results.RESULT_BYTES_MAX - len(header.encode()))
+    note = encode_result(task, value, results.RESULT_BYTES_MAX - len(header.encode()))
     if step.use == "argument" and note.startswith(NO_RESULT):
         raise DeadLetter(f"the workflow cannot continue: {note.removeprefix(NO_RESULT)}")
     if isinstance(step, Run):

@@ -4,14 +4,14 @@ import asyncio
 import re
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 from trimaran.client.client import AsyncClient
-from trimaran.client.errors import NotFound, TaskFailed
+from trimaran.client.errors import NotFound, TaskFailed, TrimaranError
 from trimaran.client.leases import now_s
 from trimaran.client.options import Duration
 from trimaran.tasks.deadlocks import check_wait
-from trimaran.tasks.signature import NoResult, UnknownCall
+from trimaran.tasks.signature import NoResult
 from trimaran.tasks.status import FORGOTTEN, PENDING, JobState, Status, observe, wait_until_ended
 from trimaran.tasks.workflows.fallback import results
 from trimaran.tasks.workflows.fallback.messages import key_of
@@ -43,7 +43,7 @@ class FallbackRef:
         state = await wait_until_ended(partial(self._follow, client), timeout)
         try:
             return results.read(results.from_note(state.result_note("workflow")), self.app.tasks)
-        except (NoResult, UnknownCall) as error:
+        except NoResult as error:
             raise TaskFailed("workflow", str(error)) from None
 
     async def status(self, client: AsyncClient) -> Status:
@@ -61,6 +61,13 @@ class FallbackRef:
                         for message in messages:
                             with suppress(NotFound):
                                 await queue.cancel(message["message_id"])
+
+    async def _refuse(self, client: AsyncClient, *arguments: Any) -> NoReturn:
+        raise TrimaranError(
+            f"workflow {self.id} runs in the fallback engine, which has no counts, list of steps or signals"
+        )
+
+    counts = steps = signal = _refuse
 
     async def _follow(self, client: AsyncClient, wait_s: float) -> JobState:
         """Wait for the nodes in order, for `wait_s` in total, and return the workflow's state."""

@@ -4,8 +4,8 @@ from typing import Any
 
 import msgspec
 
-from trimaran.tasks.signature import NO_RESULT, NoResult, limit_note
-from trimaran.tasks.workflows.results import Tasks, read_result
+from trimaran.tasks.signature import limit_note, read_unknown
+from trimaran.tasks.workflows.results import Tasks, UnknownReader
 
 PREFIX = "workflow result: "
 """The beginning of the note with which a workflow ends."""
@@ -49,15 +49,16 @@ def from_note(note: str) -> Result:
     return msgspec.json.decode(note[len(PREFIX) :], type=Result) if note.startswith(PREFIX) else Result("", note)
 
 
-def read(result: Result, tasks: Tasks, previous: str = "") -> Any:
-    """Decode a result with the return types of its tasks. `read_result` describes the errors."""
+def read(
+    result: Result, tasks: Tasks, read_unknown: UnknownReader = read_unknown, previous: str = "", depth: int = 0
+) -> Any:
+    """Decode a result with the return types of its tasks. Raises `NoResult` if it could not be stored."""
     if isinstance(result.value, list):
         values = []
         name = ""
         for member in result.value:
             name = member.task or name
-            values.append(read(member, tasks, name))
+            values.append(read(member, tasks, read_unknown, name, depth + 1))
         return values
-    if result.value.startswith(NO_RESULT):
-        raise NoResult(result.value.removeprefix(NO_RESULT))
-    return read_result(tasks, result.task or previous, result.value)
+    task = tasks.get(result.task or previous)
+    return read_unknown(result.value, depth) if task is None else task.signature.read_result(result.value)

@@ -17,7 +17,7 @@ from trimaran.tasks.workflows.commit import TEMPORARY, Completion, commit
 from trimaran.tasks.workflows.fallback import messages, results
 from trimaran.tasks.workflows.fallback.messages import ARGUMENT, CONTINUATION, Arrival, Continuation, Done, Run, Start
 from trimaran.tasks.workflows.fallback.results import Result
-from trimaran.tasks.workflows.inputs import give_inputs, read_arguments
+from trimaran.tasks.workflows.inputs import give_inputs, input_reader, read_arguments
 from trimaran.tasks.workflows.plan import Use
 
 RETRY_S = 5.0
@@ -32,7 +32,8 @@ def read_call(app: WorkflowApp, task: Task[Any, Any, Any], body: CallBody) -> tu
     run = messages.read_run(body.arguments.pop(ARGUMENT))
     arguments = read_arguments(task.signature, body, run.inputs)
     if run.input is not None:
-        give_inputs(arguments, run.inputs, results.read(run.input, app.tasks))
+        read_unknown = input_reader(task.signature, arguments, run.inputs)
+        give_inputs(arguments, run.inputs, results.read(run.input, app.tasks, read_unknown))
     return arguments, run
 
 
