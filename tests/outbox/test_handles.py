@@ -15,6 +15,7 @@ from trimaran.testing import InMemoryCluster
 pytestmark = [pytest.mark.slow, only_sqlite]
 app = App()
 echo = app.task(name="echo")(lambda value: value)
+forward = app.task(name="forward")(lambda value: app.group([echo.bind(value)]))
 
 
 @pytest.fixture
@@ -63,6 +64,36 @@ async def test_workflow_cancel_raises_if_no_relay_sends_it(client, handle, monke
     monkeypatch.setattr(ref, "outbox_age_s", lambda _: age_s)
     with pytest.raises(NotFound, match="It was not cancelled"):
         await handle.cancel()
+
+
+async def test_chosen_id_takes_effect_once_and_a_conflict_holds_back_no_other_row(shop, client, monkeypatch):
+    monkeypatch.setattr("trimaran.tasks.workflows.plan.PART_NODES_MAX", 2)
+    with shop.transaction() as outbox:
+        with pytest.raises(TypeError, match=r"app.chain\(call\)"):
+            outbox.enqueue(echo.bind(7), id="a")
+        with pytest.raises(ValueError, match="cannot be the id"):
+            outbox.enqueue(app.chain(echo.bind(7)), id="a/b")
+        rows = [("a", 7), ("a", 8), ("a", 7), ("b", 9)]
+        jobs = [outbox.enqueue(app.chain(echo.bind(value), echo), id=name) for name, value in rows]
+    with pytest.raises(TimeoutError, match="has not been found"):
+        await asyncio.to_thread(jobs[0].result, 0)
+    with pytest.raises(NotFound, match="may still be in the outbox"):
+        await app.aworkflow(jobs[0].id).cancel()
+    monkeypatch.setattr(app, "outbox", shop.url)
+    monkeypatch.setattr(ref, "CANCEL_WAIT_S", 60)
+    result = await relay_during(app.aworkflow("b").result(60), shop, client, monkeypatch)
+    monkeypatch.setattr(app, "outbox", None)
+    await client.run_until_idle()
+    assert (await asyncio.to_thread(jobs[0].result, 0), await result, len(await client.enqueued(echo))) == (7, 9, 4)
+    assert (len(shop.errors()), shop.count()) == (1, 2), "only the parts of the conflicting workflow are left"
+
+
+async def test_job_handle_follows_the_work_that_its_task_returns(shop, client):
+    with shop.transaction() as outbox:
+        job = outbox.enqueue(forward.bind(7))
+    await Relay(shop.url, client.url).drain()
+    await client.run_until_idle()
+    assert await asyncio.to_thread(job.result, 0) == [7]
 
 
 async def test_workflow_that_may_have_been_forgotten_is_not_awaited(client, handle, monkeypatch):

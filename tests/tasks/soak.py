@@ -6,6 +6,9 @@ It fails unless every healthy job returns its result, every misbehaving job beco
 attempts, and memory stays flat. Two workers consume the queue `tasks`. They crash, and are killed in part or whole.
 A third consumes `steady`, whose tasks misbehave in ways that leave the process alive. It is never killed, so its
 processes show whether memory grows.
+
+Each batch also has a pipeline with a chosen id, which is enqueued twice. Its first step returns other work in each run,
+and its last waits for a signal. Each page and the merge must be enqueued once.
 """
 
 # ruff: noqa: T201
@@ -27,6 +30,8 @@ from statistics import median
 
 from tests.processes.nodes import Cluster
 from tests.tasks import unruly
+from tests.waiting import eventually
+from trimaran import TrimaranError
 from trimaran.cluster.runtime.process import python
 from trimaran.tasks import TaskFailed
 
@@ -55,7 +60,7 @@ class Soak:
     def __init__(self, cluster, directory, seed):
         self.cluster, self.directory, self.random = cluster, directory, random.Random(seed)
         self.workers, self.problems, self.counts = [], [], Counter()
-        self.memory_mib = {}
+        self.memory_mib, self.pages = {}, set()
 
     def start_worker(self, queue):
         variables = {
@@ -93,6 +98,7 @@ class Soak:
                 if number % BATCHES_PER_FAULT == 1:
                     calls.append(next(misbehaving))
                 batches.create_task(self.run_batch(calls))
+                batches.create_task(self.run_pipeline(f"document-{number}", is_approved_early=number % 2))
                 if number % BATCHES_PER_FAULT == 0:
                     await next(faults)()
                 self.measure_memory()
@@ -101,6 +107,7 @@ class Soak:
                     break
             print("waiting for the remaining jobs", file=sys.stderr)
         self.check_memory()
+        self.check_steps()
         if any(worker.poll() is not None for worker in self.workers):
             self.problems.append("a worker has exited by itself")
 
@@ -120,6 +127,37 @@ class Soak:
             self.counts[f"{task.name} {'dead-lettered' if isinstance(result, TaskFailed) else 'done'}"] += is_right
             if not is_right:
                 self.problems.append(f"{job!r} ended with {result!r:.200}: {await job.history()}")
+
+    async def run_pipeline(self, name, *, is_approved_early):
+        workflow = unruly.app.chain(unruly.splits.bind(name), unruly.app.group([unruly.echoes, unruly.approval.wait()]))
+        jobs = await asyncio.gather(*(workflow.aenqueue(id=name) for _ in range(2)))
+        job = unruly.app.aworkflow(name)
+
+        async def has_merged():
+            return (await job.counts(unruly.merges)).succeeded or await job.status() != "running"
+
+        try:
+            if not is_approved_early:
+                await eventually(has_merged, "the pages are merged", JOB_TIMEOUT_S)
+            await asyncio.gather(*(job.signal(unruly.approval, name) for _ in range(2)))
+            result = await job.result(JOB_TIMEOUT_S)
+        except (TrimaranError, TimeoutError, AssertionError) as error:
+            self.problems.append(f"{job!r} ended with {error!r:.200}")
+            return
+        pages, counts = result[0], await job.counts(unruly.reads)
+        is_right = result == [[f"{name}/{len(pages)}/{page}" for page in range(len(pages))], name]
+        is_right &= counts.succeeded == counts.total == len(pages) and not all(each.duplicate for each in jobs)
+        self.pages |= {name, *pages}
+        self.counts["pipelines done"] += is_right
+        if not is_right:
+            self.problems.append(f"{job!r} ended with {result!r:.200} and {counts}")
+
+    def check_steps(self):
+        """A step may run several times, but only as one message. The work of a split that has failed must not run."""
+        runs = {tuple(line.split()[:2]) for line in (self.directory / "runs").read_text().splitlines()}
+        messages = Counter(event for event, _ in runs if event.startswith("document-"))
+        if wrong := (messages - Counter(self.pages)) + (Counter(self.pages) - messages):
+            self.problems.append(f"these steps were not enqueued exactly once: {sorted(wrong)}")
 
     async def kill_whole_worker(self):
         index = self.random.choice([1, 2])

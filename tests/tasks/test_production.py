@@ -13,7 +13,7 @@ from trimaran import AccessDenied, Client, Conflict, NotFound
 from trimaran.cli.main import run
 from trimaran.client.declarations import create_command, differences, set_command
 from trimaran.client.options import NESTED_DEFAULTS, encode_settings
-from trimaran.tasks import App, TaskFailed, Worker
+from trimaran.tasks import App, TaskFailed, Worker, Workflow
 from trimaran.testing import InMemoryCluster
 
 APP_KEY = ["producer:orders*", "consumer:orders*"]
@@ -312,6 +312,32 @@ def test_printed_grants_are_enough_and_cause_no_warning(needs, file, warnings):
         assert warnings() == []
         with pytest.raises(TaskFailed, match="ZeroDivisionError"):
             ship.enqueue(0).result(timeout=60)
+
+
+def test_printed_grants_of_a_worker_cover_returned_work_signals_and_topics(needs, file, warnings):
+    app = App(topics=["shipped"])
+    approval = app.signal("approval", bool, queue="approvals")
+
+    @app.task
+    def announce(approved: bool) -> bool:
+        app.client.topic("shipped").publish(str(approved))
+        return approved
+
+    assert "producer:tasks" not in needs(app, "--grants worker").replace("approvals,", "")
+
+    @app.task
+    def ask() -> Workflow | None:
+        return app.chain(approval.wait(60, default=True), announce)
+
+    grants = grants_of(needs(app, "--grants worker"))
+    assert grants == ["producer:approvals,tasks,topics/shipped", "consumer:approvals,tasks"]
+    assert grants_of(needs(app, "--grants producer")) == ["producer:approvals,tasks"]
+    for options in ({}, {"grants": grants, "definitions": file(needs(app))}):
+        with InMemoryCluster(app, **options) as client:
+            job = ask.enqueue()
+            client.run_until_idle()
+            client.advance_time(60)
+            assert (job.result(timeout=60), warnings()) == (True, [])
 
 
 def test_every_printed_grant_of_a_worker_is_needed(needs, file, warnings, caplog):

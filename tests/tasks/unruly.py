@@ -6,6 +6,7 @@ import gc
 import logging
 import multiprocessing
 import os
+import secrets
 import signal
 import socket
 import subprocess
@@ -16,7 +17,7 @@ from contextvars import ContextVar
 from pathlib import Path
 
 from trimaran.supervision.journal import Journal
-from trimaran.tasks import App, current_task
+from trimaran.tasks import PREVIOUS, App, Workflow, current_task
 
 POLL_S = 0.02
 ATTEMPTS = int(os.environ.get("WORK_ATTEMPTS", "1"))
@@ -229,3 +230,32 @@ def forks() -> list[int | None]:
 def leaks(megabytes: int) -> int:
     leaked.append(b"x" * (megabytes << 20))
     return os.getpid()
+
+
+approval = app.signal("approval", str)
+
+
+@app.task
+async def splits(document: str) -> Workflow:
+    """Return other work in each run. The first run ends like one whose worker dies after half of its upload."""
+    if current_task().attempt == 1:
+        message = current_task()._message
+        body = reads.signature.body({"page": f"{document}/discarded"})
+        nodes = [{"group": 2}, {"name": "reads", "message": {"body": body}}]
+        await message.queue.post("continue", {"receipt": message.receipt, "nodes": nodes})
+        raise ConnectionError("the upload broke off")
+    size = 1 + secrets.randbelow(8)
+    pages = app.group(reads.bind(f"{document}/{size}/{page}") for page in range(size))
+    return pages.then(merges.bind(document, PREVIOUS))
+
+
+@app.task
+def reads(page: str) -> str:
+    begin(page)
+    return page
+
+
+@app.task
+def merges(document: str, pages: list[str]) -> list[str]:
+    begin(document)
+    return pages

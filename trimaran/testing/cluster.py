@@ -84,7 +84,8 @@ class TestClient(BlockingClient, _HarnessClient):
         A task's failure is not raised here: `job.result()` raises it.
 
         Args:
-            delayed: Also run delayed jobs and retries, by advancing the clock to each one's due time.
+            delayed: Also run delayed jobs and retries, by advancing the clock to each one's due time. It does not
+                advance to the timeout of a signal.
             timeout: The longest time to wait.
 
         Raises:

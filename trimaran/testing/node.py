@@ -34,7 +34,8 @@ from trimaran.storage.lookup import find_queue, segments_after, state_of
 from trimaran.storage.operations.settle import Claim, Extend
 from trimaran.storage.records import Chunk, Segment
 from trimaran.storage.records.workflows import blocked_prefix
-from trimaran.storage.work.workflows import find_content, read_node, read_workflow
+from trimaran.storage.work.workflow_steps import find_step
+from trimaran.storage.work.workflows import find_content, read_details, read_node, read_workflow
 from trimaran.tasks.workflows.fallback.messages import is_control_group
 from trimaran.testing.clocks import Clock, keep_loop_running
 
@@ -121,14 +122,22 @@ class _Shard(ShardClient):
     def next_due_s(self, queues: Sequence[str]) -> float | None:
         """Return the time until the first delayed message in these queues is due, or None if there is none.
 
-        The waiting messages of a workflow's group do not count, because a failed member keeps them waiting.
+        The waiting messages of a workflow's group do not count, because a failed member keeps them waiting. Neither do
+        the steps that wait for a signal, which the test may still want to send.
         """
         times = [
             segment.due_ms
-            for _, _, chunk, segment in self._segments(queues)
-            if state_of(segment) == "delayed" and not (chunk.extras and is_control_group(chunk.extras.group))
+            for name, chunk_id, chunk, segment in self._segments(queues)
+            if state_of(segment) == "delayed"
+            and not (chunk.extras and is_control_group(chunk.extras.group))
+            and not self._waits_for_signal(name, chunk_id, chunk)
         ]
         return max(1, min(times) - self._replica.parts.clock.now_ms()) / 1000 if times else None
+
+    def _waits_for_signal(self, name: str, chunk_id: int, chunk: Chunk) -> bool:
+        queue = find_queue(self._store, name)
+        found = queue and find_step(self._store, queue.number, chunk_id, chunk)
+        return bool(found and read_details(self._store, found[0], found[1].number).signal)
 
     def _expiring(self, queues: Sequence[str], duration_ms: int) -> list[tuple[str, Claim]]:
         """Return the leases that would have expired, or nearly so, after `duration_ms`."""
