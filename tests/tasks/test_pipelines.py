@@ -133,9 +133,9 @@ async def test_returned_work_that_cannot_run_fails_the_job():
     app, t = shop()
     approval = app.signal("approval", bool)
     other = App().task(name="other")(lambda: None)
-    nested = app.group([])
-    for _ in range(501):
-        nested = app.group([nested])
+    nested = [app.group([])]
+    for _ in range(2000):
+        nested.append(app.group([nested[-1]]))
     cases = [
         ([t.same.bind(1)], "has <call of task same>, which would never run"),
         ({"next": (Decision(app.group([])),)}, "has <group>"),
@@ -146,7 +146,8 @@ async def test_returned_work_that_cannot_run_fails_the_job():
         (t.add.bind(1, "2"), "argument other"),
         (t.same.using(key="a").bind(1), "option key"),
         (other.bind(), "another App"),
-        (nested, "deep"),
+        (nested[501], "at most 500"),
+        (nested[-1], "nested too deeply"),
     ]
     returns = app.task(name="returns")(lambda number: cases[number][0])
     async with InMemoryCluster(app):
@@ -219,7 +220,7 @@ async def test_worker_that_may_not_send_names_the_role_for_returned_work(tmp_pat
     (file := tmp_path / "queues.toml").write_text("[queues.tasks]")
     async with InMemoryCluster(app, grants=["consumer:tasks"], definitions=file) as client:
         job = forward.ajob(await client.queue("tasks").send('{"task": "forward"}'))
-        with pytest.raises(TaskFailed, match="role producer on tasks"):
+        with pytest.raises(TaskFailed, match="lacks the role producer"):
             await job.result(20)
 
 
@@ -361,7 +362,7 @@ async def test_task_resumes_from_its_last_progress_without_using_an_attempt():
         if len(seen) == 1:
             raise RetryLater
         if len(seen) == 2:
-            await asyncio.wait({running._reporter or asyncio.create_task(running.flush())}, timeout=0.01)
+            await eventually(lambda: running._note is None, "the first report is on its way")
             running.progress("while the reporter pauses")
             started.set()
             await asyncio.Event().wait()

@@ -21,6 +21,8 @@ async def plan_continuation(app: WorkflowApp, work: BoundTask[Any] | Workflow) -
     """Pass the returned work through the middleware. Raises `DeadLetter` if it cannot run."""
     try:
         return await Workflow(app, [work], is_group=False).encode()
+    except RecursionError:
+        raise DeadLetter("the work that the task returned is nested too deeply") from None
     except (TypeError, ValueError) as error:
         raise DeadLetter(f"the work that the task returned cannot run: {error}") from error
 
@@ -46,12 +48,6 @@ async def continue_as(
                 await post_part(app, message.queue.client, plan, path, parts[0] | fields, f"{key}-{len(parts)}")
             except APIError as rejection:
                 name_step(rejection, parts[0])
-                if rejection.status == 403:
-                    queues = ", ".join(sorted(plan.queues))
-                    rejection.remedy = (
-                        f"A task that returns work needs a worker with the role producer on {queues}. "
-                        "`trimaran needs` adds that role if a task's return type names BoundTask or Workflow"
-                    )
                 raise
             parts.popleft()
 

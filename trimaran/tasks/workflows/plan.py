@@ -91,7 +91,13 @@ class Plan(msgspec.Struct):
 
 def needs_input(node: Step | Group) -> bool:
     """Whether a node takes the result of its predecessor."""
-    return bool(node.inputs) if isinstance(node, Step) else any(needs_input(member[0]) for member in node.members)
+    waiting = [node]
+    while waiting:
+        if isinstance(node := waiting.pop(), Group):
+            waiting += [member[0] for member in node.members]
+        elif node.inputs:
+            return True
+    return False
 
 
 def _nodes(chain: Chain, last_use: Use) -> Iterator[dict[str, Any]]:

@@ -8,8 +8,6 @@ from datetime import datetime
 from typing import Any
 from urllib.parse import urlencode
 
-import msgspec
-
 from trimaran.client.client import AsyncClient
 from trimaran.client.codec import from_json
 from trimaran.client.errors import Conflict, NotFound, TaskFailed
@@ -147,7 +145,7 @@ class WorkflowRef:
 
     async def signal(self, client: AsyncClient, name: str, value: str, replace: bool) -> None:
         """Send a signal, whose value is JSON text."""
-        await self._post(client, f"/signals/{name}", {"value": msgspec.Raw(value.encode()), "replace": replace})
+        await self._post(client, f"/signals/{name}", {"value": from_json(value, Any), "replace": replace})
 
     async def counts(self, client: AsyncClient, name: str | None) -> StepCounts:
         """Count all steps, or those of the task with this name."""
