@@ -163,9 +163,9 @@ class Execution:
             if _is_interruption(error, is_requested=message.is_lost or self._runner.is_interrupting):
                 if isinstance(error, asyncio.CancelledError) and message.is_held:
                     with suppress(TimeoutError):
-                        await asyncio.wait_for(running.flush(), FLUSH_S)
+                        await asyncio.wait_for(running.end_reports(), FLUSH_S)
                 raise
-            await running.flush()
+            await running.end_reports()
             if isinstance(error, Exception):
                 raise
             raise _as_exception(error) from error

@@ -43,6 +43,7 @@ class RunningTask(ProcessBound):
         self._note: str | None = None
         """The report that has not been sent yet."""
         self._latest: str | None = None
+        self._has_ended = False
         self._reporter: asyncio.Task[None] | None = None
 
     @property
@@ -68,6 +69,8 @@ class RunningTask(ProcessBound):
         note = to_json(value)
         if (size := len(note.encode())) > NOTE_BYTES_MAX:
             raise ValueError(f"a progress report has at most {NOTE_BYTES_MAX} bytes, not {size}: report less")
+        if self._has_ended:  # The thread of an attempt that was cancelled or has timed out may still be running.
+            return
         self._note = self._latest = note
         self._loop.call_soon_threadsafe(self._start_reporter)
 
@@ -90,6 +93,11 @@ class RunningTask(ProcessBound):
     async def _read_progress(self) -> Any:
         note = self._latest or (await observe(self._message.queue.client, self.queue, self.id)).note
         return None if note is None else from_json(note, Any)
+
+    async def end_reports(self) -> None:
+        """Internal: accept no more progress reports, and send the latest."""
+        self._has_ended = True
+        await self.flush()
 
     async def flush(self) -> None:
         """Wait until the latest progress report has been sent."""
