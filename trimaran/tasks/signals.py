@@ -20,7 +20,7 @@ from trimaran.tasks.values.work import Unbound
 TASK_PREFIX = "signal:"
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,100}")
 _NAME_WITH_KEY = re.compile(r"[A-Za-z0-9_.:-]{1,100}")
-_NO_DEFAULT: Any = object()
+NO_DEFAULT = sentinel("NO_DEFAULT")
 
 
 @dataclass
@@ -36,8 +36,8 @@ class TimeoutFunction:
         default = Parameter("default", Parameter.KEYWORD_ONLY, annotation=hint, default=None)
         return Signature([name, default], return_annotation=hint)
 
-    def __call__(self, *, signal: str, default: Any = _NO_DEFAULT) -> Any:
-        if default is _NO_DEFAULT:
+    def __call__(self, *, signal: str, default: Any = NO_DEFAULT) -> Any:
+        if default is NO_DEFAULT:
             raise DeadLetter(f"signal {signal} did not arrive before its timeout, and the step has no default")
         return default
 
@@ -94,7 +94,7 @@ class Signal[T](Unbound):
     def wait(self, timeout: Duration | None = None, *, default: T = ...) -> BoundTask[T]: ...
     @overload
     def wait(self, timeout: Duration, *, default: None) -> BoundTask[T | None]: ...
-    def wait(self, timeout: Duration | None = None, *, default: Any = _NO_DEFAULT) -> BoundTask[Any]:
+    def wait(self, timeout: Duration | None = None, *, default: Any = NO_DEFAULT) -> BoundTask[Any]:
         """Return a step that waits for this signal without holding a worker. The signal's value is its result.
 
         Args:
@@ -106,9 +106,9 @@ class Signal[T](Unbound):
             if milliseconds(timeout) <= 0:
                 raise ValueError(f"timeout must be positive, not {timeout!r}: omit it for no limit")
             options["delay"] = timeout
-        elif default is not _NO_DEFAULT:
+        elif default is not NO_DEFAULT:
             raise ValueError(f"the default of signal {self.name} applies only after a timeout: give one")
-        arguments = {"signal": self.name} | ({} if default is _NO_DEFAULT else {"default": default})
+        arguments = {"signal": self.name} | ({} if default is NO_DEFAULT else {"default": default})
         step = Wait[Any](self._task, arguments, options)
         step.signal = self.name
         return step
