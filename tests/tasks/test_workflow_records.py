@@ -37,7 +37,7 @@ async def test_group_and_its_results_exceed_one_message():
 @pytest.mark.slow
 async def test_nested_groups_cross_the_boundaries_of_uploads_and_pages(monkeypatch):
     monkeypatch.setattr(plan, "PART_NODES_MAX", 1)
-    monkeypatch.setattr("trimaran.storage.queries.workflows.PAGE_NODES_MAX", 1)
+    monkeypatch.setattr("trimaran.storage.queries.workflow_results.PAGE_NODES_MAX", 1)
     app, t = shop()
     one, empty = t.same.bind(1), app.group([])
     group = app.group([empty, app.chain(one, app.group([t.same, app.group([empty, one])])), one])
