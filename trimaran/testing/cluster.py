@@ -84,8 +84,8 @@ class TestClient(BlockingClient, _HarnessClient):
         A task's failure is not raised here: `job.result()` raises it.
 
         Args:
-            delayed: Also run delayed jobs, retries and the jobs of throttled queues, by advancing the clock. It does not
-                advance to the timeout of a signal.
+            delayed: Also run delayed jobs, retries and the jobs of throttled queues, by advancing the clock. It does
+                not advance to the timeout of a signal.
             timeout: The longest time to wait.
 
         Raises:
