@@ -31,7 +31,7 @@ SEARCH = re.compile(
 )
 ALLOWED = {
     "api/access/seal_check.py": (1, "a shared constant"),
-    "api/native/workflows/upload.py": (1, "the replicated values of WorkflowFault"),
+    "api/native/workflows/nodes.py": (1, "the replicated values of WorkflowFault"),
     "api/push/sender.py": (1, "shared constants, which aiohttp has joined into one text"),
     "cluster/diagnosis/status.py": (2, "shared constants, in the refusals that a peer sends as text"),
     "cluster/runtime/process.py": (1, "an error of uvloop"),
