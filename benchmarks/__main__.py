@@ -27,7 +27,7 @@ BENCHMARKS = {
     "scale": Benchmark("benchmarks.scale", "A cluster that grows from 3 to 9 nodes"),
     "sizes": Benchmark("benchmarks.sizes", "Real nodes at large sizes"),
     "sustained": Benchmark("benchmarks.versus.sustained", "Trimaran and NATS, for longer than idempotency keys last"),
-    "tasks": Benchmark("benchmarks.tasks", "Tasks and workers, against Celery, dramatiq, taskiq and arq"),
+    "tasks": Benchmark("benchmarks.tasks", "Tasks and a pipeline, against Celery, dramatiq, taskiq, arq and DBOS"),
     "uses": Benchmark("benchmarks.uses", "Ordinary uses, each against a plain case", programs=("typescript",)),
     "versus": Benchmark("benchmarks.versus", "Trimaran against RabbitMQ, NATS JetStream and Redis Streams"),
 }

@@ -1,1 +1,1 @@
-"""Compares the Python client and its workers with Celery, dramatiq, taskiq and arq."""
+"""Compares the Python client and its workers with Celery, dramatiq, taskiq, arq and DBOS."""
