@@ -53,6 +53,7 @@ nav:
           - use/tasks.md
           - use/workers.md
           - use/workflows.md
+          - use/pipelines.md
           - use/outbox.md
           - use/testing.md
       - Integrations:
