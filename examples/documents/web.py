@@ -3,7 +3,7 @@
 from hashlib import sha256
 from typing import Annotated
 
-from fastapi import Body, FastAPI, Path, Request
+from fastapi import Body, FastAPI, HTTPException, Path, Request
 from fastapi.responses import JSONResponse
 from pipeline import Decision, app, approval, merge, process, read_page, save
 
@@ -14,9 +14,12 @@ Id = Annotated[str, Path(pattern="^[A-Za-z0-9_-]{1,64}$")]
 
 
 @api.put("/documents/{document}", status_code=202)
-def upload(document: Id, text: Annotated[str, Body(media_type="text/plain")]) -> dict[str, bool]:
-    name = sha256(text.encode()).hexdigest()
-    save(name, text)
+def upload(document: Id, content: Annotated[bytes, Body(media_type="text/plain")]) -> dict[str, bool]:
+    name = sha256(content).hexdigest()
+    try:
+        save(name, content.decode())
+    except UnicodeDecodeError:
+        raise HTTPException(422, "the document is not UTF-8 text") from None
     job = process(document, name).enqueue(id=document)
     return {"duplicate": job.duplicate}
 
@@ -45,9 +48,9 @@ def cancel(document: Id) -> None:
 @api.exception_handler(NotFound)
 @api.exception_handler(Conflict)
 def refuse(request: Request, error: NotFound | Conflict) -> JSONResponse:
-    return JSONResponse({"error": error.error_type}, error.status)
+    return JSONResponse({"detail": error.error_type}, error.status)
 
 
 @api.exception_handler(Unavailable)
 def cluster_is_down(request: Request, error: Unavailable) -> JSONResponse:
-    return JSONResponse({"error": "unavailable"}, 503)
+    return JSONResponse({"detail": "unavailable"}, 503)

@@ -64,15 +64,17 @@ def test_pipeline_guide_prints_the_shown_output_and_obeys_the_rate_limit(client,
     assert calls.count("200 OK") == 600
     assert 0 < calls.count("429 Too") <= BANS * IN_FLIGHT_MAX
 
+    (programs.folder / "binary").write_bytes(b"\xff")
     decision = """--json '{"approved": false, "reviewer": "bob"}'"""
     for request, error in {
         "invoice-7 -T web.py": "workflow-exists 409",
         f"invoice-7/approval {decision}": "signal-conflict 409",
         f"invoice-8/approval {decision}": "signal-too-late 409",
         f"invoice-9/approval {decision}": "workflow-not-found 404",
+        "invoice-9 -T binary": "the document is not UTF-8 text 422",
         "invoice-9": "workflow-not-found 404",
         "invoice-9 -X DELETE": "workflow-not-found 404",
     }.items():
         body, status = run(f"curl -w ' %{{http_code}}' localhost:8000/documents/{request}").rsplit(maxsplit=1)
-        assert f"{json.loads(body)['error']} {status}" == error, request
+        assert f"{json.loads(body)['detail']} {status}" == error, request
     assert run("curl -w ' %{http_code}' localhost:8000/documents/a.b -T invoice.txt").endswith(" 422")
