@@ -82,10 +82,9 @@ class Clients(Protocol):
 
 
 class AnyTask(Protocol):
-    """A `Task`."""
+    """A `Task` or a `Signal`."""
 
     name: str
-    queue: str
 
 
 class SignalOf[T](Protocol):
@@ -123,7 +122,7 @@ class Handle:
         """Count the workflow's steps by state. A job that has not continued as a workflow has no steps.
 
         Args:
-            task: Count only the steps of this task, or of the task with this name.
+            task: Count only the steps of this task or signal, or of the task with this name.
 
         Raises:
             NotFound: The workflow is not stored.
@@ -176,4 +175,4 @@ class AsyncHandle:
 
 
 def _name_of(task: AnyTask | str | None) -> str | None:
-    return task if task is None or isinstance(task, str) else task.name
+    return task if task is None or isinstance(task, str) else getattr(task, "step_name", task.name)

@@ -78,6 +78,8 @@ class Signal[T](Unbound):
         self._task = task
         self._value_type = value_type
         self.name = task.name.removeprefix(TASK_PREFIX)
+        self.step_name = task.name
+        """Internal: the name under which its steps are counted, whatever their key."""
 
     def __getitem__(self, key: str | int) -> Signal[T]:
         keyed = copy(self)

@@ -96,6 +96,7 @@ export interface components {
       note?: string;
       task_checksum?: number;
       fate?: components["schemas"]["Fate"];
+      workflow?: string;
     };
     Fate: {
       event: "acked" | "cancelled" | "dropped" | "expired" | "moved" | "purged" | "forgotten";
