@@ -158,6 +158,8 @@ DEAD_LETTER_RIGHTS_LEVEL = 14
 """A queue's dead-letter setting runs on the rights of the keys that have declared it (`storage.authorities`)."""
 SUCCESSOR_QUOTAS_LEVEL = 14
 """An access key's successor takes over its quota and its usage (`storage.rules.quotas`)."""
+GROUP_LISTINGS_LEVEL = 14
+"""A list of messages can select a group (`storage.queries.browse`)."""
 STATUS_REASONS_LEVEL = 14
 """The type of a dead letter's reason keeps an HTTP status (`storage.queries.reason_types`)."""
 DEFAULT_BACKOFF_LEVEL = 14
@@ -172,6 +174,8 @@ FUTILE_REDRIVES_LEVEL = 14
 """A redrive stops with a cause if it has found messages, but could move none (`storage.rules.redrive`)."""
 HISTORY_SPACE_LEVEL = 14
 """Histories count towards the space for notes, instead of being limited in number (`storage.work.history`)."""
+THROTTLES_LEVEL = 14
+"""A nack can stop the deliveries of its whole queue for a time (`storage.work.throttles`)."""
 DIGEST_SECRETS_LEVEL = 14
 """An encrypted shard keys the digests of dedup ids and idempotency keys (`storage.work.identifiers`)."""
 BATCH_STARTS_LEVEL = 14

@@ -3,6 +3,8 @@
 # ruff: noqa: D101
 from typing import Any, Literal, NotRequired, TypedDict
 
+from trimaran.api.responses.workflows import WorkflowSummaryOut
+
 
 class SentMessageOut(TypedDict):
     message_id: int
@@ -216,6 +218,13 @@ class StoppedOut(TypedDict):
     detail: str
 
 
+class ThrottledOut(TypedDict):
+    until: str
+    message_id: int
+    consumer: NotRequired[str]
+    reason: NotRequired[str]
+
+
 class QueueFilterOut(TypedDict):
     filter: dict[str, Any]
     filter_on: Literal["attributes", "body"]
@@ -241,6 +250,7 @@ class QueueOut(TypedDict):
     old_default_retention: NotRequired[bool]
     dead_letter_queues: NotRequired[list[str]]
     stopped: NotRequired[StoppedOut]
+    throttled: NotRequired[ThrottledOut]
     active: NotRequired[str]
     filters: NotRequired[list[QueueFilterOut]]
 
@@ -588,6 +598,7 @@ class SearchOut(TypedDict):
     producers: list[str]
     consumers: list[str]
     after: NotRequired[int]
+    workflows: NotRequired[list[WorkflowSummaryOut]]
 
 
 class DeadSummaryOut(TypedDict):

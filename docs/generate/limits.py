@@ -117,18 +117,21 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
         "Requests in flight to a target": limits.PUSH_CONCURRENCY_MAX,
         "Timeout of a request": f"{duration(limits.PUSH_TIMEOUT_MS_MIN)} to {duration(limits.PUSH_TIMEOUT_MS_MAX)}",
         "Timeout of a trial request": duration(push.TRIAL_TIMEOUT_MS_MAX),
-        "Pause that an endpoint can ask for with Retry-After": duration(limits.PUSH_PAUSE_MS_MAX),
+        "Pause that an endpoint can ask for with Retry-After, or a nack with `whole_queue`": duration(
+            limits.RETRY_AFTER_MS_MAX
+        ),
         "Characters in the URL": endpoints.URL_CHARACTERS_MAX,
         "Headers": endpoints.HEADERS_MAX,
         "Total size of the headers": size(endpoints.HEADERS_BYTES_MAX),
         "Earlier secrets that still sign": push.OLD_SECRETS_MAX,
     },
     "Workflows": {
-        "Steps, chains and groups": limits.WORKFLOW_NODES_MAX,
+        "Steps, chains and groups, with those of continuations": limits.WORKFLOW_NODES_MAX,
         "The same, in one upload request": limits.BATCH_MESSAGES_MAX,
-        "Nesting depth of chains and groups": limits.WORKFLOW_DEPTH_MAX,
+        "Nesting depth of chains and groups, also through continuations": limits.WORKFLOW_DEPTH_MAX,
         "Queues": limits.WORKFLOW_QUEUES_MAX,
         "Result of a step": size(limits.WORKFLOW_RESULT_BYTES_MAX),
+        "Value of a signal": size(limits.WORKFLOW_SIGNAL_BYTES_MAX),
         "`name` of a workflow or a step": size(limits.WORKFLOW_NAME_BYTES_MAX),
         f"History of a finished workflow, once its queue keeps {size(limits.WORKFLOW_KEPT_BYTES_MAX)} of them": (
             duration(limits.WORKFLOW_KEPT_MS_MIN)

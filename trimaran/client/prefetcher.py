@@ -6,6 +6,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from weakref import WeakKeyDictionary
 
 from trimaran.client.base_queue import LEASE_S, BaseQueue
 from trimaran.client.errors import LeaseLost, TrimaranError
@@ -25,6 +26,11 @@ GRACE_MARGIN_S = 0.3
 
 The grace period is the time that the worker has to reconnect before the cluster gives the worker's messages to other
 consumers. The margin is needed because the node may notice the disconnect, and start counting, before the worker does.
+"""
+HAND_BACKS_MAX = 4
+"""How often a consumer hands back a message that an operator has taken from it, before it runs the message again.
+
+Each time uses up one of its waiting receives, until those of all other idle consumers are ahead of them.
 """
 log = logging.getLogger("trimaran")
 
@@ -100,6 +106,10 @@ class Prefetcher:
         """The rank of each queue, by name. A queue is polled only if all queues with a smaller number are empty."""
         self._fetched: dict[str, AsyncMessage[str]] = {}
         self._unsettled: dict[str, AsyncMessage[str]] = {}
+        self._hand_backs: WeakKeyDictionary[AsyncMessage[str], int] = WeakKeyDictionary()
+        """For an unsettled message, how often it has arrived again and was handed back."""
+        self._highest_ids: dict[str, int] = {}
+        """The highest id that has arrived from each queue. A message above it needs no search for an earlier copy."""
         self._completed_s: deque[float] = deque(maxlen=None if growth_max is None else growth_max + 1)
         """The times at which the consumer recently finished a message, oldest first."""
         self._notify = notify
@@ -156,7 +166,10 @@ class Prefetcher:
             params = worker_params(self.name, lease or self._lease, self._grace_s)
             deliver = partial(self._on_messages, queue)
             on_presence = partial(self._on_presence, queue)
-            self._subscriptions[queue] = Subscription(queue, params, deliver, self._on_stop, on_presence)
+            take_back = partial(self._take_back, queue)
+            self._subscriptions[queue] = Subscription(
+                queue, params, deliver, self._on_stop, on_presence, take_back=take_back
+            )
             self._subscriptions[queue].start()
         self._queues.insert(0, queue)
         self._changed.set()
@@ -169,6 +182,7 @@ class Prefetcher:
             self._queues.remove(queue)
             if queue not in self._queues:
                 subscription = self._subscriptions.pop(queue)
+                self._highest_ids.pop(queue.name, None)
                 subscription.set_credit(0)
                 self._lingering.append((queue, subscription))
                 await self._stop_lingering()
@@ -345,11 +359,33 @@ class Prefetcher:
         self._changed.set()
         if self.capacity > 0 and queue in self._queues:
             self._queues.append(self._queues.pop(self._queues.index(queue)))
+            messages = self._hand_back_released(queue, messages)
             self.screen.check(messages)
             self._fetched |= {message.receipt: message for message in messages}
             self._notify(None)
         else:  # Other queues filled the buffer in the meantime, or the limit was lowered.
             queue.client.start_release(messages)
+
+    def _hand_back_released(self, queue: AsyncQueue[str], messages: list[AsyncMessage[str]]) -> list[AsyncMessage[str]]:
+        """Leave the messages that an operator has taken from this consumer to others, and return the rest.
+
+        Such a message arrives with the same attempt as a delivery on which the consumer is still working.
+        """
+        highest_id = self._highest_ids.get(queue.name, 0)
+        ids = {message.id for message in messages}
+        self._highest_ids[queue.name] = max(highest_id, max(ids, default=0))
+        if min(ids, default=0) > highest_id:
+            return messages
+        held = {(each.id, each.attempt): each for each in _of_queue(self._unsettled, queue) if each.is_held}
+        kept = []
+        for message in messages:
+            hung = held.get((message.id, message.attempt))
+            if hung is not None and (count := self._hand_backs.get(hung, 0)) < HAND_BACKS_MAX:
+                self._hand_backs[hung] = count + 1
+                queue.client.start_release([message])
+            else:
+                kept.append(message)
+        return kept
 
     def _on_checked(self) -> None:
         for message in list(self._fetched.values()):
@@ -375,13 +411,16 @@ class Prefetcher:
 
     def _give_up(self, queue: AsyncQueue[str]) -> None:
         """Stop the work on a queue's messages as far as possible, because other consumers may be about to get them."""
-        buffered = [each for each in _of_queue(self._fetched, queue) if self._fetched.pop(each.receipt, None)]
+        buffered = self._take_back(queue)
         stopped = [each for each in _of_queue(self._unsettled, queue) if each.is_held and self._can_stop(each)]
         # If the messages are still leased, releasing them keeps this delivery from counting as an attempt.
         queue.client.start_release([*buffered, *stopped])
         for message in stopped:
             message.mark_lost("the connection to the cluster broke, and could not be restored in time")
+
+    def _take_back(self, queue: AsyncQueue[str]) -> list[AsyncMessage[str]]:
         self._changed.set()
+        return [each for each in _of_queue(self._fetched, queue) if self._fetched.pop(each.receipt, None)]
 
     def _on_stop(self, error: Exception | None) -> None:
         self._error = self._error or error
