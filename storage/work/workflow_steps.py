@@ -6,7 +6,6 @@ These functions run while the message's chunk is open, so they touch no queue. T
 import re
 
 from trimaran.storage.base.protocols import State
-from trimaran.storage.lookup import state_of
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.records.workflows import STEP_KEY_PREFIX, Ending, Node, NodeState, Workflow
 from trimaran.storage.work import history
@@ -42,7 +41,7 @@ def waits_for(state: State, workflow: Workflow, step: Node, signal: str, segment
     """Whether a signal would still complete the step that it names. `segment` is that of the step's message."""
     if read_details(state, workflow, step.number).signal != signal:
         return False  # after its timeout, another step has replaced it
-    is_delayed = segment is not None and state_of(segment) == "delayed" and not segment.attempts
+    is_delayed = segment is not None and segment.due_ms > 0 and not segment.attempts
     return step.state is NodeState.BLOCKED or (step.state is NodeState.ACTIVE and is_delayed)
 
 

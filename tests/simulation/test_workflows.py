@@ -64,9 +64,9 @@ class Clients:
         if is_job:
             message_id = await self.send_once(body)
             name = (await self.ask(AwaitCompletion("q", message_id, wait_ms=WAIT_MS))).outcome.workflow
-        else:
+            await self.cluster.world.outside.rest(self.random.uniform(0, 6))
+        else:  # its signal usually arrives early
             await self.ask(*upload_of(step(body=body), name))
-        await self.cluster.world.outside.rest(self.random.uniform(0, 6))
         assert isinstance((await self.ask(SendSignal("q", name, "approval", "true"))).outcome, SignalSent)
         asked_s = self.cluster.now_s
         assert (await self.ask(GetWorkflow("q", name, WAIT_MS))).outcome.workflow.status == "succeeded"

@@ -88,6 +88,7 @@ def run_bounded_timers(shard, after_ms=0):
 both_kinds = pytest.mark.parametrize("kind", ["job", "step"])
 
 
+@pytest.mark.slow
 def test_continuation_loop_costs_as_much_in_its_thousandth_round_as_in_an_early_one(shard):
     claim, name = running(shard, "job")
     costs, sizes = [], []
