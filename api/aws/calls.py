@@ -170,7 +170,7 @@ _NON_SQS_REFUSALS = (
     refusals.WORKFLOW_INVALID,
     refusals.WORKFLOW_CANCELLED,
     refusals.WORKFLOW_HAS_NO_RESULT,
-    *(refusals.SIGNAL_CONFLICT, refusals.SIGNAL_TOO_LATE),
+    *(refusals.SIGNAL_CONFLICT, refusals.SIGNAL_TOO_LATE, refusals.RESULT_DAMAGED),
     refusals.RESULT_FORBIDDEN,
     *(
         refusals.QUOTA_NOT_FOUND,

@@ -80,6 +80,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "The wait for this signal has timed out, or the workflow has ended",
         "GET the workflow for its status.",
     ),
+    refusals.RESULT_DAMAGED: (409, "A step's result was damaged on disk", "Enqueue the work again, with a new id."),
     refusals.WORKFLOW_INVALID: (400, "The workflow cannot be accepted", "Correct or split it."),
     refusals.WORKFLOW_CANCELLED: (409, "The step's workflow was cancelled", "Ack it without running it."),
     refusals.WORKFLOW_HAS_NO_RESULT: (409, "The workflow has not succeeded", "GET the workflow for its status."),

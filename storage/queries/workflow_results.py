@@ -65,10 +65,12 @@ def read_result(
         elif (chunk := find_content(state, workflow, node)) is not None:
             if is_foreign(state, chunk.sender, sender):
                 return Refused(refusals.RESULT_FORBIDDEN), b""
-            intact = [each for each in read_messages(state, chunk, 0, 1) if type(each) is not block.GarbledMessage]
-            items.append(ResultItem(has_value=bool(intact)))
-            values += intact
-            size += sum(each.body_bytes for each in intact)
+            (value,) = read_messages(state, chunk, 0, 1)
+            if type(value) is block.GarbledMessage:
+                return Refused(refusals.RESULT_DAMAGED), b""
+            items.append(ResultItem(has_value=True))
+            values.append(value)
+            size += value.body_bytes
         else:
             name = read_details(state, workflow, node.number).signal
             signal = read_signal(state, workflow, name)

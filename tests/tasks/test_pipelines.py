@@ -237,6 +237,7 @@ def test_signal_becomes_the_result_of_its_step():
         client.run_until_idle(delayed=True)
         (waiting,) = [step for step in job.steps() if step.state == "delayed"]
         assert (waiting.signal, waiting.due is not None) == ("approval.7", True)
+        assert job.counts(approval) == StepCounts(total=2, enqueued=1, succeeded=1)
         with pytest.raises(Conflict):
             job.signal(approval, no)
         with pytest.raises(TypeError, match="cannot send signal approval.7"):

@@ -316,3 +316,10 @@ def test_upload_reserves_its_quota_so_that_two_cannot_block_each_other(shard):
     finish(shard, "q")
     finish(shard, "r")
     assert (shard.status(), shard.ask(ListQuotas()).used[0].stored_bytes) == ("succeeded", 0)
+
+
+def test_workflow_result_that_is_garbled_is_refused_instead_of_missing(shard):
+    shard.do(*upload_of(chain(step(), step())))
+    (claim,) = shard.receive()
+    shard.do(CompleteStep("q", claim.message_id, claim.token, True), block_of(b"value").replace(b"value", b"vague"))
+    assert shard.ask(ReadStepInput("q", 2)).code == refusals.RESULT_DAMAGED
