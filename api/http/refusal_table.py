@@ -78,7 +78,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.SIGNAL_TOO_LATE: (
         409,
         "The wait for this signal has timed out, or the workflow has ended",
-        "GET the workflow for its status.",
+        "Read the workflow's status. A wait that has timed out cannot be resumed.",
     ),
     refusals.RESULT_DAMAGED: (409, "A step's result was damaged on disk", "Enqueue the work again, with a new id."),
     refusals.WORKFLOW_INVALID: (400, "The workflow cannot be accepted", "Correct or split it."),

@@ -7,7 +7,7 @@ from fastapi import Body, FastAPI, HTTPException, Path, Request
 from fastapi.responses import JSONResponse
 from pipeline import Decision, app, approval, merge, process, read_page, save
 
-from trimaran import Conflict, NotFound, Unavailable
+from trimaran import AccessDenied, Conflict, NotFound, Unavailable
 
 api = FastAPI()
 Id = Annotated[str, Path(pattern="^[A-Za-z0-9_-]{1,64}$")]
@@ -45,9 +45,10 @@ def cancel(document: Id) -> None:
     app.workflow(document).cancel()
 
 
+@api.exception_handler(AccessDenied)
 @api.exception_handler(NotFound)
 @api.exception_handler(Conflict)
-def refuse(request: Request, error: NotFound | Conflict) -> JSONResponse:
+def refuse(request: Request, error: AccessDenied | NotFound | Conflict) -> JSONResponse:
     return JSONResponse({"detail": error.error_type}, error.status)
 
 

@@ -44,6 +44,7 @@ from trimaran.storage.work.workflows import (
     find_workflow,
     find_workflow_through,
     read_details,
+    read_fingerprint,
     read_node,
     read_sender,
     read_workflow,
@@ -120,7 +121,8 @@ def _signal_state(state: State, workflow: Workflow, name: str, signal: Signal) -
 def _submission(state: State, workflow: Workflow) -> Submission:
     first = state.first(stored.details_prefix(workflow.number))
     details = NO_DETAILS if first is None else stored.decode_details(first[1])
-    return Submission(list(lineage(state, read_sender(state, workflow))), details.arguments)
+    senders = list(lineage(state, read_sender(state, workflow)))
+    return Submission(senders, details.arguments, read_fingerprint(state, workflow))
 
 
 def _list_steps(state: State, workflow: Workflow, query: ListSteps) -> StepPage:

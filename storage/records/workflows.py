@@ -10,6 +10,7 @@ Ca NUMBER NODE             -         the agenda: the node has members to start, 
 Cf NUMBER STATE NODE       -         a step that is dead or has failed
 Cb NAME 0xff NUMBER NODE   -         a step that is blocked, because the queue NAME is full, over a quota or missing
 Cx NUMBER o                text      the access key that enqueued it; like all `Cx`, written from level 14 on
+Cx NUMBER f                text      the fingerprint that its sender has given it, if any
 Cx NUMBER d NODE           StepDetails   absent if they are empty
 Cx NUMBER n NAME           [int]     the number of steps with this name in each `NodeState`, if it has the record `o`
 Cx NUMBER s NAME           Signal
@@ -237,13 +238,18 @@ def node_key(number: int, node: int) -> bytes:
 
 
 def extras_prefix(number: int) -> bytes:
-    """Prefix of a workflow's sender, step details, counts and signals."""
+    """Prefix of a workflow's sender, fingerprint, step details, counts and signals."""
     return b"Cx" + number.to_bytes(4)
 
 
 def sender_key(number: int) -> bytes:
     """Key of a workflow's sender."""
     return extras_prefix(number) + b"o"
+
+
+def fingerprint_key(number: int) -> bytes:
+    """Key of a workflow's fingerprint."""
+    return extras_prefix(number) + b"f"
 
 
 def details_prefix(number: int) -> bytes:

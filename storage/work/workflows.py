@@ -116,6 +116,11 @@ def read_signal(state: State, workflow: Workflow, name: str) -> Signal:
     return Signal() if found is None else stored.decode_signal(found)
 
 
+def read_fingerprint(state: State, workflow: Workflow) -> str:
+    """Return the fingerprint that a workflow's sender has given it, or ""."""
+    return (state.get(stored.fingerprint_key(workflow.number)) or b"").decode()
+
+
 def read_sender(state: State, workflow: Workflow) -> str:
     """Return the id of the access key that enqueued a workflow, or "" if it is not recorded."""
     return (state.get(stored.sender_key(workflow.number)) or b"").decode()

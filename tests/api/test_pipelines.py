@@ -60,13 +60,14 @@ def error(response):
 async def test_repeated_upload_is_a_duplicate_even_after_the_workflow_has_grown(node):
     def upload(request_id, **fields):
         step = {"message": {"body": "split", "attributes": {"request": request_id}}}
-        return ask(node, "POST", PATH, {"nodes": [step], "ignore_attributes": True} | fields)
+        return ask(node, "POST", PATH, {"nodes": [step], "fingerprint": "f1"} | fields)
 
     assert (await upload(1))["duplicate"] is False
     (receipt,) = await receipts(node, "jobs")
     await ask(node, "POST", JOBS + "/continue", {"receipt": receipt, "nodes": pages(2)})
     assert (await upload(2)).document == {"uploaded": 1, "nodes": 1, "duplicate": True}
-    assert error(await upload(1, nodes=[call("other")])) == (409, "workflow-exists")
+    for other in ({"nodes": [call("other")]}, {"fingerprint": "f2"}):
+        assert error(await upload(1, **other)) == (409, "workflow-exists")
     assert [each["queues"] for each in (await ask(node, "GET", "/v1/workflows/w"))["workflows"]] == [["jobs", "pages"]]
     assert (await ask(node, "GET", "/v1/workflows/other"))["workflows"] == []
     assert (await ask(node, "POST", JOBS + "/workflows/jobs.1", {"nodes": [call("a")]})).status == 400

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.outbox.shop import only_sqlite, until
-from trimaran import NotFound
+from trimaran import Conflict, NotFound
 from trimaran.client.nodes import Nodes
 from trimaran.outbox import Relay
 from trimaran.tasks import App, TaskFailed
@@ -85,6 +85,9 @@ async def test_chosen_id_takes_effect_once_and_a_conflict_holds_back_no_other_ro
     monkeypatch.setattr(app, "outbox", None)
     await client.run_until_idle()
     assert (await asyncio.to_thread(jobs[0].result, 0), await result, len(await client.enqueued(echo))) == (7, 9, 4)
+    assert await asyncio.to_thread(jobs[2].result, 0) == 7
+    with pytest.raises(Conflict, match="Other steps have the id a"):
+        await asyncio.to_thread(jobs[1].result, 0)
     assert (len(shop.errors()), shop.count()) == (1, 2), "only the parts of the conflicting workflow are left"
 
 

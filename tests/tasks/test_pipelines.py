@@ -196,6 +196,24 @@ async def test_cancel_during_the_upload_of_a_continuation_starts_nothing(monkeyp
         assert (await job.status(), t.runs, await client.queue("tasks").peek()) == ("cancelled", [], [])
 
 
+@pytest.mark.parametrize(("kind", "status", "name"), [(Conflict, 409, "upgrade-not-finished"), (NotFound, 404, "http")])
+async def test_returned_work_waits_for_an_upgrade_without_using_an_attempt(monkeypatch, kind, status, name):
+    app, t = shop()
+    forward = app.task(name="forward", attempts=1)(lambda: t.same.bind(1))
+    refusals = [kind(status, {"type": f"urn:trimaran:{name}"})] * 2
+
+    async def refuse(document, proceed):
+        if refusals:
+            raise refusals.pop()
+        return await proceed()
+
+    intercept(monkeypatch, "/continue", refuse)
+    async with InMemoryCluster(app, worker=False) as client:
+        job = await forward.aenqueue()
+        await client.run_until_idle(delayed=True)
+        assert (await job.result(0), refusals) == (1, [])
+
+
 async def test_returned_work_is_enqueued_inside_the_middleware_of_its_task():
     app, t = shop()
     tenant = ContextVar("tenant", default="")

@@ -31,6 +31,7 @@ class PendingRef(NamedTuple):
     id: str
     queue: str
     key: str | None
+    fingerprint: str = ""
 
     @classmethod
     def of(cls, task: Task[Any, Any, Any], job_id: str, queue: str | None) -> PendingRef:
@@ -39,7 +40,9 @@ class PendingRef(NamedTuple):
 
     def workflow(self, *, is_stored: bool) -> WorkflowRef:
         """Return the reference to the workflow."""
-        return WorkflowRef(self.app, self.id, self.key or "", self.queue, is_stored=is_stored)
+        return WorkflowRef(
+            self.app, self.id, self.key or "", self.queue, is_stored=is_stored, fingerprint=self.fingerprint
+        )
 
     async def message_id(self, client: AsyncClient, until_s: float) -> int:
         """Wait until the cluster has the job, and return its id, or 0 for a workflow. See `OutboxJob.relayed`."""
@@ -94,9 +97,10 @@ class OutboxJob[T, H]:
 
         Raises:
             TimeoutError: The cluster does not have the job. It never will if the transaction was rolled back.
+            Conflict: A workflow with other steps has the chosen id.
             ValueError: The task was enqueued with a `key` or a `dedup_id` of its own.
         """
-        app, task, _, queue, _ = self._ref
+        app, task, _, queue, *_ = self._ref
         message_id = in_background(self._ref.message_id(app.client.core, _deadline_s(timeout)))
         if task is None:
             return cast(H, WorkflowJob(self._ref.workflow(is_stored=True)))
@@ -128,7 +132,7 @@ class AsyncOutboxJob[T, H]:
 
     async def relayed(self, timeout: Duration | None = None) -> H:
         """Wait until the relay has sent the row, and return the ordinary `AsyncJob` or `AsyncWorkflowJob`."""
-        app, task, _, queue, _ = self._ref
+        app, task, _, queue, *_ = self._ref
         message_id = await self._ref.message_id(await app.async_client(), _deadline_s(timeout))
         if task is None:
             return cast(H, AsyncWorkflowJob(self._ref.workflow(is_stored=True)))

@@ -40,7 +40,9 @@ class _Encoder:
             group = f"{plan.id}/{uuid4().hex}" if chosen_id else plan.id
             settings = {name: _queue_settings(app, name) for name in sorted(plan.queues)}
             rows = [to_workflow_row(str(uuid4()), plan.queue, group, part, settings) for part in plan.uploads()]
-            return rows, PendingRef(app, None, plan.handle_id, plan.queue, plan.id)
+            return rows, PendingRef(
+                app, None, plan.handle_id, plan.queue, plan.id, plan.fingerprint() if chosen_id else ""
+            )
         if not isinstance(work, BoundTask):
             raise TypeError(f"enqueue a call such as task.bind(7), a chain or a group, not {work!r:.100}")
         if chosen_id is not None:

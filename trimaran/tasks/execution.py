@@ -206,7 +206,9 @@ class Execution:
             if delay_ms_of(error.delay) is not None:
                 self.outcome = "postponed"  # Leaving the message's `async with` block releases the message.
                 return
-            self.error = error = ValueError(f"RetryLater needs a delay of at most ten years, not {error.delay!r}")
+            self.error = error = ValueError(
+                f"RetryLater needs seconds, a timedelta or a Retry-After value, at most ten years, not {error.delay!r}"
+            )
         if not message.is_held:  # The lease was lost, or middleware has settled the message.
             return
         reason = str(error) if isinstance(error, DeadLetter) else describe_error(error)

@@ -149,7 +149,7 @@ class Handle:
             Conflict: The signal has another value, its timeout has passed, or the workflow has ended.
             NotFound: The workflow is not stored, or the job has not continued as a workflow yet.
         """
-        in_background(self._ref.signal(self._ref.app.client.core, signal.name, signal.encode(value), replace))
+        in_background(self._ref.signal(self._ref.app.client.core, *_encoded(signal, value), replace))
 
 
 class AsyncHandle:
@@ -171,8 +171,14 @@ class AsyncHandle:
 
     async def signal[V](self, signal: SignalOf[V], value: V, *, replace: bool = False) -> None:
         """Send a signal to the workflow. See `WorkflowJob.signal`."""
-        await self._ref.signal(await self._ref.app.async_client(), signal.name, signal.encode(value), replace)
+        await self._ref.signal(await self._ref.app.async_client(), *_encoded(signal, value), replace)
 
 
 def _name_of(task: AnyTask | str | None) -> str | None:
     return task if task is None or isinstance(task, str) else getattr(task, "step_name", task.name)
+
+
+def _encoded[V](signal: SignalOf[V], value: V) -> tuple[str, str]:
+    if not hasattr(signal, "name"):
+        raise TypeError(f"give a signal from app.signal(), not {signal!r:.100}")
+    return signal.name, signal.encode(value)

@@ -131,6 +131,9 @@ class WorkflowOut(WorkflowSummaryOut, kw_only=True):
     blocked_by: Annotated[list[str], describe("The queues of the blocked steps.")]
     steps_by_name: Annotated[dict[str, StepCountsOut], describe(f"The counts for at most {NAMES_MAX} names of steps.")]
     signals: Annotated[list[SignalOut], describe(f"At most {NAMES_MAX}, by name.")]
+    fingerprint: Annotated[str, describe("As it was uploaded. Only for its sender and for readers.")] | UnsetType = (
+        UNSET
+    )
 
 
 class WorkflowsOut(msgspec.Struct):
@@ -181,12 +184,14 @@ async def get_workflow(
     check_text(name, WORKFLOW_NAME_BYTES_MAX, "name", empty=True)
     found = await access.find_authorized(call, Right.LOOK, GetWorkflow(queue, workflow, wait_ms, name))
     with_text = await access.reads_failed_steps(call, found, found.failures)
+    may_read = access.may(call.grant, Right.READ, found.workflow, found.submission)
     return WorkflowOut(
         **msgspec.structs.asdict(_summary(call.grant, found.workflow, found.submission)),
         failures=[failed_step(each, call.grant, with_text=with_text) for each in found.failures],
         blocked_by=found.blocking,
         steps_by_name={name: StepCountsOut(sum(counts), *counts) for name, counts in found.counts.items()},
         signals=[SignalOut(*each) for each in found.signals.items()],
+        fingerprint=(may_read and found.submission.fingerprint) or UNSET,
     )
 
 

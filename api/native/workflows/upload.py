@@ -74,9 +74,14 @@ class _Part(RequestBody, kw_only=True):
 
 
 class _Upload(_Part, kw_only=True):
-    ignore_attributes: Annotated[bool, describe("Let a repetition have other attributes, such as a request id.")] = (
-        False
-    )
+    fingerprint: Annotated[
+        str,
+        text(
+            WORKFLOW_NAME_BYTES_MAX,
+            "A hash of all nodes. A repetition must have the same, and may then have other attributes.",
+            least=0,
+        ),
+    ] = ""
 
 
 class WorkflowPartIn(_Upload):
@@ -85,7 +90,7 @@ class WorkflowPartIn(_Upload):
     nodes: Batch[WorkflowNodeIn]
 
     def members(self) -> int:
-        return self.count_members(self.nodes) + self.ignore_attributes
+        return self.count_members(self.nodes) + bool(self.fingerprint)
 
 
 class PackedWorkflowPartIn(_Upload):
@@ -138,14 +143,21 @@ async def upload_workflow(request: web.Request) -> web.Response:
         raise invalid("workflow", "only the cluster creates ids with a dot", "Use 1 to 64 of A-Z a-z 0-9 _ -.", 64)
     params = await read_either(request, WorkflowPartIn, PackedWorkflowPartIn)
     is_upgraded = router_of(request).level_for(queue) >= PIPELINES_LEVEL
-    if params.ignore_attributes and not is_upgraded:
-        raise refused(Refused(refusals.UPGRADE_NOT_FINISHED, PIPELINES_LEVEL))
+    check_text(params.fingerprint, WORKFLOW_NAME_BYTES_MAX, "$.fingerprint", empty=True)
 
     def operation_of(nodes: list[EncodedNode]) -> UploadWorkflow:
         planned = [each.planned for each in nodes]
-        digests = b"".join(digest_of(each, with_attributes=not params.ignore_attributes) for each in nodes)
+        digests = b"".join(digest_of(each, with_attributes=not params.fingerprint) for each in nodes)
         return UploadWorkflow(
-            queue, workflow, params.first, planned, params.timeout_ms, params.name, params.total_bytes, digests=digests
+            queue,
+            workflow,
+            params.first,
+            planned,
+            params.timeout_ms,
+            params.name,
+            params.total_bytes,
+            digests=digests,
+            fingerprint=params.fingerprint,
         )
 
     operation, block = await _encode(request, params.name, params.nodes, operation_of, with_arguments=is_upgraded)

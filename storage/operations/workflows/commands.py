@@ -116,6 +116,8 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
     sender: str = ""
     digests: bytes = b""
     """A digest of each node's content, which tells a retry from another workflow with the same id. May be empty."""
+    fingerprint: str = ""
+    """The sender's own digest of all nodes. A repetition must have the same."""
 
     @property
     def steps(self) -> list[PlannedNode]:
@@ -125,11 +127,12 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
     @property
     def is_valid(self) -> bool:
         has_digests = len(self.digests) in (0, DIGEST_BYTES * len(self.nodes))
-        return CHOSEN_ID.fullmatch(self.workflow) is not None and has_digests and _is_valid_part(self)
+        has_names = CHOSEN_ID.fullmatch(self.workflow) is not None and fits(self.fingerprint, WORKFLOW_NAME_BYTES_MAX)
+        return has_names and has_digests and _is_valid_part(self)
 
     @property
     def level_required_by_values(self) -> int:
-        return PIPELINES_LEVEL if any(node.details for node in self.nodes) else LEVEL_MIN
+        return PIPELINES_LEVEL if self.fingerprint or any(node.details for node in self.nodes) else LEVEL_MIN
 
     @property
     def resource_names(self) -> tuple[str, ...]:

@@ -99,6 +99,7 @@ class Submission(msgspec.Struct, array_like=True, frozen=True):
     """The access key, and its successors."""
     arguments: str = ""
     """Those of the first step that has any."""
+    fingerprint: str = ""
 
 
 class StepMessage(msgspec.Struct, array_like=True, frozen=True):

@@ -16,13 +16,14 @@ from trimaran.storage.records.workflows import (
     Workflow,
     catalog_key,
     digests_prefix,
+    fingerprint_key,
     sender_key,
 )
 from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.rules.workflows import parts, progress
 from trimaran.storage.work.numbers import queue_number
 from trimaran.storage.work.unit_of_work import UnitOfWork
-from trimaran.storage.work.workflows import OpenWorkflow, find_catalog, find_workflow, read_node
+from trimaran.storage.work.workflows import OpenWorkflow, find_catalog, find_workflow, read_fingerprint, read_node
 
 
 def upload(work: UnitOfWork, operation: UploadWorkflow, bodies: EntryBlock) -> WorkflowUploaded | Refused:
@@ -47,6 +48,8 @@ def upload(work: UnitOfWork, operation: UploadWorkflow, bodies: EntryBlock) -> W
         record.expires_ms = work.now_ms + operation.timeout_ms
         record.uploaded += len(operation.nodes)
         record.cursor = NO_NODE if tree.parent is None else tree.parent.number
+        if operation.fingerprint:
+            work.state.put(fingerprint_key(record.number), operation.fingerprint.encode())
         if operation.digests:
             work.state.put(digests_prefix(record.number) + keys.u32(operation.first), operation.digests)
         parts.store(work, workflow, operation, tree, block, bodies.sender)
@@ -65,6 +68,8 @@ def _check_position(
     size = read_node(work.state, record, 0).end  # without continuations
     uploaded = min(record.uploaded, size)
     if record.queues[0] != operation.queue or (not first and size != 1 + operation.nodes[0].descendants):
+        return Refused(refusals.WORKFLOW_EXISTS)
+    if operation.fingerprint != read_fingerprint(work.state, record):
         return Refused(refusals.WORKFLOW_EXISTS)
     if operation.digests and _has_other_nodes(work.state, record, operation):
         return Refused(refusals.WORKFLOW_EXISTS)

@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from trimaran.client.errors import APIError, DeadLetter
+from trimaran.client.errors import APIError, DeadLetter, RetryLater
 from trimaran.client.messages import AsyncMessage
 from trimaran.tasks.ownership import marked
 from trimaran.tasks.status import CONTINUED_NOTE
@@ -15,6 +15,10 @@ from trimaran.tasks.workflows.commit import commit_when_possible
 from trimaran.tasks.workflows.fallback.messages import Run
 from trimaran.tasks.workflows.plan import Plan, StepInfo, label
 from trimaran.tasks.workflows.upload import name_step, post_part
+
+UPGRADE_WAIT_S = 30.0
+_NOT_UPGRADED = ("upgrade-not-finished", "http")
+"""The errors of a node of this release, and of one of the last release, which lacks the route."""
 
 
 async def plan_continuation(app: WorkflowApp, work: BoundTask[Any] | Workflow) -> Plan:
@@ -51,4 +55,9 @@ async def continue_as(
                 raise
             parts.popleft()
 
-    await commit_when_possible(message, upload, on_wait)
+    try:
+        await commit_when_possible(message, upload, on_wait)
+    except APIError as rejection:
+        if rejection.error_type not in _NOT_UPGRADED:
+            raise
+        raise RetryLater(UPGRADE_WAIT_S, "returned work runs once the cluster's upgrade is finished") from None

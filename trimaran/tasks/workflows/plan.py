@@ -1,6 +1,7 @@
 """A workflow whose calls are encoded, and its translation into the requests that upload it."""
 
 from collections.abc import Iterator
+from hashlib import blake2b
 from typing import Any, Literal
 
 import msgspec
@@ -14,6 +15,7 @@ PART_NODES_MAX = 500
 PART_BYTES_MAX = 512 * 1024
 """Maximum size of one request, unless a single step is larger. Proxies commonly allow 1 MiB."""
 LABEL_BYTES_MAX = 200
+_ATTRIBUTE_FIELDS = ("attributes", "attribute_types")
 
 Use = Literal["none", "argument", "result"]
 """Whether a result is discarded, is passed to a later step, or is part of the workflow's result."""
@@ -67,9 +69,19 @@ class Plan(msgspec.Struct):
 
     def uploads(self) -> Iterator[dict[str, Any]]:
         """Yield the bodies of the requests that upload it as a new workflow, in order."""
-        # Middleware may give each repetition other attributes, such as the id of a web request.
-        fields = {"name": label(self.name)} | ({"ignore_attributes": True} if self.has_chosen_id else {})
+        fields = {"name": label(self.name)} | ({"fingerprint": self.fingerprint()} if self.has_chosen_id else {})
         return (part | fields for part in self.parts("result"))
+
+    def fingerprint(self) -> str:
+        """Return a hash of its steps. The cluster stores it, so a later release must compute the same.
+
+        It omits the attributes, to which middleware may add the id of a web request, for example.
+        """
+        digest = blake2b(digest_size=16)
+        for node in _nodes(self.chain, "result"):
+            message = {name: value for name, value in node.get("message", {}).items() if name not in _ATTRIBUTE_FIELDS}
+            digest.update(msgspec.json.encode(node | {"message": message}, order="deterministic"))
+        return digest.hexdigest()
 
     def parts(self, use: Use) -> Iterator[dict[str, Any]]:
         """Yield its nodes in parts that each fit into a request. `use` applies to its result."""

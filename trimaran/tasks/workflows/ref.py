@@ -40,10 +40,18 @@ class WorkflowRef:
     """Identifies a workflow, and makes the requests for both `WorkflowJob` and `AsyncWorkflowJob`.
 
     Without a `queue`, the first request looks it up. `is_stored` says that the workflow has reached the cluster.
+    With a `fingerprint`, a stored workflow that has another one raises `Conflict`.
     """
 
     def __init__(
-        self, app: TaskRegistry, handle_id: str, workflow_id: str, queue: str, *, is_stored: bool = False
+        self,
+        app: TaskRegistry,
+        handle_id: str,
+        workflow_id: str,
+        queue: str,
+        *,
+        is_stored: bool = False,
+        fingerprint: str = "",
     ) -> None:
         self.app = app
         self.id = handle_id
@@ -51,6 +59,7 @@ class WorkflowRef:
         self._queue = queue
         self._queues = [queue]
         self._was_found = is_stored
+        self._fingerprint = fingerprint
 
     def _relay_wait_s(self, age_max_s: float = math.inf) -> float | None:
         """Return how long a call may wait for a missing workflow, or None if that cannot be in an outbox."""
@@ -165,6 +174,9 @@ class WorkflowRef:
             if error.error_type not in _NOT_STORED:
                 raise
             return JobState("unknown", "", 0, reason=self._why_missing())
+        if self._fingerprint and found.get("fingerprint", self._fingerprint) != self._fingerprint:
+            problem = {"type": "urn:trimaran:workflow-exists", "title": f"Other steps have the id {self.id}"}
+            raise Conflict(409, problem | {"remedy": "These steps do not run: see `trimaran outbox status`"})
         self._queues = found["queues"]
         return JobState("running" if found["status"] == "uploading" else found["status"], "", 0, reason=_reason(found))
 
