@@ -66,6 +66,7 @@ class WorkflowOut(TypedDict):
     blocked_by: list[str]
     steps_by_name: dict[str, StepCountsOut]
     signals: list[SignalOut]
+    fingerprint: NotRequired[str]
 
 
 class WorkflowStepOut(TypedDict):
