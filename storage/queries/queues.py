@@ -191,7 +191,7 @@ def _list_queues(state: State, query: ListQueues) -> QueueList:
             break
         queue = records.decode_queue(record)
         info = _info(state, queue)
-        if dead_copy_queues.read(state, queue) or throttles.read(state, name):
+        if dead_copy_queues.read(state, queue) or (queue.counts.delivered and throttles.read(state, name)):
             info = _with_batch(state, queue, info)
         if query.oldest:
             oldest_ms, read_bytes = _oldest(state, queue)

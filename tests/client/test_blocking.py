@@ -41,7 +41,9 @@ def test_blocking_and_async_classes_have_the_same_methods() -> None:
         "post_nack",
         "settle",
         "starts_span",
+        "throttling",
         "traceback",
+        "withdraw",
     }
     pairs = ((Client, AsyncClient), (Queue, AsyncQueue), (Topic, AsyncTopic), (Message, AsyncMessage))
     for blocking, other in (*pairs, (Schedule, AsyncSchedule)):

@@ -16,9 +16,9 @@ from tests.waiting import eventually
 from trimaran.api.console.framework import submissions
 from trimaran.storage.limits import KEY_WINDOW_MIN_MS, KEY_WINDOW_MS
 from trimaran.storage.operations.access_keys import CreateAccessKey
-from trimaran.storage.operations.messages import CancelMessage
 from trimaran.storage.operations.responses import StoreResponse
 from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.workflows.commands import CancelJob
 
 SEND = "/queues/jobs/send"
 SECRET = re.compile(r"TRIMARAN_KEY=(\w+):(\S+)")
@@ -70,7 +70,7 @@ async def test_repeated_form_finishes_although_its_first_connection_was_closed()
         await send(node, "jobs", "a", "b", "c")
         ticked = button(await visitor.get("/queues/jobs"), "Delete selected")
         confirm = button(await ticked.filled(ticked.boxes).press(visitor), "Delete 3")
-        async with slow(node.client, CancelMessage) as held:
+        async with slow(node.client, CancelJob) as held:
             first = asyncio.create_task(confirm.press(visitor))
             await eventually(lambda: held, "the first message is deleted")
             await abort(first, node)

@@ -11,6 +11,7 @@ NOT_FROM_RULES = {
     "matching_too_long": "the leader refuses before it proposes, when routing a publish takes too many steps",
     "members_not_ready": "the leader or a gateway refuses to propose a raise of the level",
     "redrive_filter": "the leader or a query finds that a stored filter does not compile",
+    "result_damaged": "only a query gives it",
     "result_forbidden": "below level 14, only a query gives it",
     "routes_not_found": "only a query gives it",
     "upgrade_not_finished": "the leader or a gateway refuses to propose an operation above the level",

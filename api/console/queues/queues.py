@@ -71,7 +71,7 @@ async def show(visit: Visit) -> web.Response:
     stuck = StuckWork()
     with suppress(ClusterError):  # without the history, show the queues without rates
         rates = await history.rates(flow.now_s(), list(shown))
-        with_losses = [queue for queue in shown.values() if queue.counts.expired or queue.counts.dropped]
+        with_losses = [queue for queue in shown.values() if (counts := queue.counts).expired or counts.dropped]
         stuck = await find_stuck_messages(visit.request, with_losses, time.time_ns() // 1_000_000)
     names = {series: queue.queue for series, queue in shown.items()}
     readable = [each for each in names.values() if visit.may(Right.READ, each)]

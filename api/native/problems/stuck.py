@@ -290,9 +290,10 @@ def _may_be_stuck(queue: QueueInfo, now_ms: int) -> bool:
 
     The counters alone reveal a backlog that no consumer has ever worked on.
     """
-    if queue.leased or queue.counts.expired or queue.counts.dropped or queue.throttle:
+    counts = queue.counts
+    if queue.leased or counts.expired or counts.dropped or queue.throttle:
         return True
-    if (queue.counts.acked or is_temporary(queue)) and has_old_backlog(queue, now_ms):
+    if (counts.acked or is_temporary(queue)) and has_old_backlog(queue, now_ms):
         return True
     if queue.delayed and (queue.counts.delivered or (queue.settings.fifo and queue.ready)):
         return True  # a delayed message may be a task library's retry, or may block a FIFO group
