@@ -80,7 +80,8 @@ async def test_tasks_and_workflows_are_distinguishable_on_a_phone(chromium):
         await start(visitor.node, "0123456789abcdef" * 2, {"message": {"body": body}, "name": f"{prefix}send"})
         for path in ("", "/workflows"):
             await tab.go(f"http://127.0.0.1:{visitor.node.port}/console/queues/jobs{path}", width=390)
-            link = f"[...document.querySelectorAll('td a')].find((each) => each.innerText === '{prefix}send')"
+            shown = "[...document.querySelectorAll('td a, td .name')].filter((each) => each.checkVisibility())"
+            link = f"{shown}.find((each) => each.innerText === '{prefix}send')"
             cell = f"{link}.closest('td')"
             assert await tab.run(f"{link}.getBoundingClientRect().right <= {cell}.getBoundingClientRect().right")
         assert await tab.run(f"{cell}.querySelector('time').checkVisibility()")
