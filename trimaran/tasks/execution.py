@@ -207,7 +207,7 @@ class Execution:
                 self.outcome = "postponed"  # Leaving the message's `async with` block releases the message.
                 return
             self.error = error = ValueError(
-                f"RetryLater needs seconds, a timedelta or a Retry-After value, at most ten years, not {error.delay!r}"
+                f"RetryLater needs a delay or Retry-After value of at most ten years, not {error.delay!r}"
             )
         if not message.is_held:  # The lease was lost, or middleware has settled the message.
             return
