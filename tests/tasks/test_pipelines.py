@@ -302,6 +302,8 @@ async def test_signal_of_the_wrong_type_gives_a_dead_letter_that_can_be_repaired
 
 async def test_invalid_use_of_a_signal_is_refused():
     app = App()
+    with pytest.raises(ValueError, match="cannot name a signal"):
+        app.signal("-x", bool)  # the cluster would refuse its steps
     approval, ready = app.signal("approval", bool), app.signal("ready", None)
     for call, error, cause in (
         (lambda: app.signal("a.b", bool), ValueError, "cannot name a signal"),

@@ -18,7 +18,7 @@ from trimaran.tasks.task import BoundTask, Task, TaskOptions
 from trimaran.tasks.values.work import Unbound
 
 TASK_PREFIX = "signal:"
-_NAME = re.compile(r"[A-Za-z0-9_-]{1,100}")
+_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_-]{0,99}")
 _NAME_WITH_KEY = re.compile(r"[A-Za-z0-9_.:-]{1,100}")
 NO_DEFAULT = sentinel("NO_DEFAULT")
 
@@ -55,7 +55,10 @@ class TimeoutFunction:
 def task_name_of(signal: str) -> str:
     """Return the name of a new signal's task. Raises `ValueError` if the signal's name is invalid."""
     if not _NAME.fullmatch(signal):
-        raise ValueError(f"{signal!r:.120} cannot name a signal: use 1 to 100 letters, digits, hyphens and underscores")
+        raise ValueError(
+            f"{signal!r:.120} cannot name a signal: use 1 to 100 letters, digits, hyphens and underscores, "
+            "and do not start with a hyphen"
+        )
     return TASK_PREFIX + signal
 
 
