@@ -71,7 +71,8 @@ class RunningTask(ProcessBound):
             raise ValueError(f"a progress report has at most {NOTE_BYTES_MAX} bytes, not {size}: report less")
         if self._has_ended:  # The thread of an attempt that was cancelled or has timed out may still be running.
             return
-        self._note = self._latest = note
+        self._note = note
+        self._latest = note
         self._loop.call_soon_threadsafe(self._start_reporter)
 
     def last_progress(self) -> Any:

@@ -131,7 +131,7 @@ class WorkflowOut(WorkflowSummaryOut, kw_only=True):
     blocked_by: Annotated[list[str], describe("The queues of the blocked steps.")]
     steps_by_name: Annotated[dict[str, StepCountsOut], describe(f"The counts for at most {NAMES_MAX} names of steps.")]
     signals: Annotated[list[SignalOut], describe(f"At most {NAMES_MAX}, by name.")]
-    fingerprint: Annotated[str, describe("As it was uploaded. Only for its sender and for readers.")] | UnsetType = (
+    fingerprint: Annotated[str, describe("That of the upload. Only for its sender and for readers.")] | UnsetType = (
         UNSET
     )
 

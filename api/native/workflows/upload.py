@@ -90,7 +90,7 @@ class WorkflowPartIn(_Upload):
     nodes: Batch[WorkflowNodeIn]
 
     def members(self) -> int:
-        return self.count_members(self.nodes) + bool(self.fingerprint)
+        return self.count_members(self.nodes) + (1 if self.fingerprint else 0)
 
 
 class PackedWorkflowPartIn(_Upload):
@@ -110,7 +110,7 @@ class ContinuationPartIn(_Continuation):
     nodes: Batch[WorkflowNodeIn]
 
     def members(self) -> int:
-        return self.count_members(self.nodes) + 1 + (self.note is not UNSET)
+        return self.count_members(self.nodes) + (1 if self.note is UNSET else 2)
 
 
 class PackedContinuationPartIn(_Continuation):

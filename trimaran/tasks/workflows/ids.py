@@ -1,4 +1,4 @@
-"""The ids of workflows. One that an outbox has drawn tells a handle that the cluster may not have the workflow yet."""
+"""The ids of workflows. An id from an outbox has a mark, because the cluster may not have that workflow yet."""
 
 import re
 import time
