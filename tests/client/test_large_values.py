@@ -1,7 +1,6 @@
 """The check of a large body refuses exactly what the check of its odd part refuses."""
 
 import dataclasses
-import sys
 from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum, IntEnum
@@ -11,6 +10,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pytest
 
+from tests.costs import python_calls
 from trimaran.client.codec import to_json
 
 Colour = Enum("Colour", {"RED": "red"})
@@ -71,10 +71,7 @@ def test_large_list_of_records_is_refused_for_an_attribute_that_is_no_field():
 
 @pytest.mark.parametrize("value_type", [None, list[Row]])
 def test_large_body_is_checked_without_a_python_call_for_each_item(value_type):
-    rows, events = [Row([number, None]) for number in range(2000)], []
-    sys.setprofile(lambda frame, event, _: event == "call" and events.append(frame.f_code.co_name))
-    try:
-        to_json(rows, value_type)
-    finally:
-        sys.setprofile(None)
-    assert len([name for name in events if name != "__init__"]) < 200
+    rows = [Row([number, None]) for number in range(2000)]
+    to_json(rows[:1], value_type)  # the first use of a class fills caches
+    names = python_calls(lambda: to_json(rows, value_type))
+    assert len([name for name in names if name != "__init__"]) < 200
