@@ -22,9 +22,9 @@ from trimaran.api.aws import endpoint
 from trimaran.api.aws.policies import Denial
 from trimaran.api.aws.subscription_names import SubscriptionNames
 from trimaran.api.console.pages import OPEN, add_console
-from trimaran.api.gateway.batcher import Batcher
 from trimaran.api.gateway.consumers import CONSUMERS, Consumers
 from trimaran.api.gateway.context import CLIENT, CONTEXT, GatewayContext
+from trimaran.api.gateway.taskless import Taskless
 from trimaran.api.hot_path.connection import HotConnection, cached_route_for
 from trimaran.api.hot_path.header_templates import RouteCache
 from trimaran.api.http.decoder import DECODER, DecoderProcess
@@ -155,8 +155,8 @@ class HttpServer:
         self._streams = app[STREAMS]
         # The hot path bypasses middlewares, and an outer middleware (tracing) must see every request.
         self._route_cache = RouteCache((lambda *_: None) if outer_middlewares else cached_route_for)
-        self._batcher = Batcher(app, asyncio.create_task)
-        connect = partial(HotConnection, route_cache=self._route_cache, batcher=self._batcher)
+        taskless = Taskless(app[CLIENT])
+        connect = partial(HotConnection, route_cache=self._route_cache, taskless=taskless)
         self._runner = GuardedRunner(app, settings, self._drain, self.meter, connect, sockets_max)
         self._certificate = certificate
         self._port: HttpsPort | None = None

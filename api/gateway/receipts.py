@@ -9,7 +9,7 @@ import os
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
 import msgspec
 
@@ -54,7 +54,7 @@ def read_receipt(text: str) -> tuple[int, int] | None:
     return (message_id, token) if 0 < token < ID_END and message_id < ID_END else None
 
 
-class ParsedReceipts(NamedTuple):
+class ParsedReceipts(msgspec.Struct, gc=False):
     """The parsed receipts of a request.
 
     `known` has the message id and token of each receipt, or None for a malformed one. `rounds` has the claims, divided
@@ -64,21 +64,22 @@ class ParsedReceipts(NamedTuple):
 
     known: list[tuple[int, int] | None]
     rounds: list[list[Claim]]
-
-    @property
-    def claims(self) -> list[Claim]:
-        """The claims of all rounds."""
-        return [*claims for claims in self.rounds]
+    claims: list[Claim]
+    """The claims of all rounds."""
 
 
 def read_receipts(receipts: Sequence[str]) -> ParsedReceipts:
     """Parse receipts into claims, dropping duplicates and merging consecutive messages of one lease."""
-    if (claim := _single_claim(receipts)) is not None:
-        return ParsedReceipts([(claim.message_id + at, claim.token) for at in range(claim.count)], [[claim]])
+    first = read_receipt(receipts[0]) if receipts else None
+    if first is not None and (len(receipts) == 1 or _are_consecutive(receipts, *first)):
+        message_id, token = first
+        claims = [Claim(token, message_id, len(receipts))]
+        return ParsedReceipts([(message_id + at, token) for at in range(len(receipts))], [claims], claims)
     known = list(map(read_receipt, receipts))
     tokens = dict(filter(None, known))
     if known and len(tokens) == len(known):  # the common case: every receipt is for a different message
-        return ParsedReceipts(known, [_claims(tokens.items())])
+        claims = _claims(tokens.items())
+        return ParsedReceipts(known, [claims], claims)
     rounds: list[list[tuple[int, int]]] = []
     leases_of: dict[int, int] = {}
     for message_id, token in dict.fromkeys(pair for pair in known if pair is not None):
@@ -87,23 +88,18 @@ def read_receipts(receipts: Sequence[str]) -> ParsedReceipts:
         if number == len(rounds):
             rounds.append([])
         rounds[number].append((message_id, token))
-    return ParsedReceipts(known, [_claims(pairs) for pairs in rounds])
+    by_round = list(map(_claims, rounds))
+    return ParsedReceipts(known, by_round, [*claims for claims in by_round])
 
 
-def _single_claim(receipts: Sequence[str]) -> Claim | None:
-    """Return one claim if the receipts are for consecutive messages of one lease, and otherwise None.
+def _are_consecutive(receipts: Sequence[str], message_id: int, token: int) -> bool:
+    """Whether the receipts are for consecutive messages of one lease, from `message_id` on.
 
     Formatting the expected receipts and comparing them is faster than parsing each one.
     """
-    first = read_receipt(receipts[0]) if receipts else None
-    if first is None or first[0] + len(receipts) > ID_END:
-        return None
-    message_id, token = first
-    if len(receipts) > 1:
-        lease = receipt_prefix(token)
-        if receipts != [f"{lease}{each:x}" for each in range(message_id, message_id + len(receipts))]:
-            return None
-    return Claim(token, message_id, len(receipts))
+    lease = receipt_prefix(token)
+    end = message_id + len(receipts)
+    return end <= ID_END and receipts == [f"{lease}{each:x}" for each in range(message_id, end)]
 
 
 def _claims(pairs: Iterable[tuple[int, int]]) -> list[Claim]:

@@ -24,6 +24,7 @@ from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.late_deliveries import LEASE_S_MIN, replace_if_expired
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation, reserve_for_reply
 from trimaran.api.http.request import SETTINGS
+from trimaran.cluster.client.merging import Request, Waiter
 from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.shards.quota_copies import copy_version
@@ -39,8 +40,8 @@ from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.responses import StoreResponse
 from trimaran.storage.operations.schedules import PutSchedule
-from trimaran.storage.operations.send import Send, SendKey
-from trimaran.storage.operations.settle import Extend
+from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.settle import Ack, Extend
 from trimaran.storage.operations.topics import PutSubscription
 from trimaran.storage.operations.waiting import wait_ms_of, with_wait
 from trimaran.storage.records.authorities import Actor
@@ -48,6 +49,8 @@ from trimaran.storage.replaced import REPLACING
 from trimaran.storage.rights import Need, Right
 
 _KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
+_NAME_FIELDS = {each: each.traits.scope.field for each in (Send, Publish, Receive, Ack)}
+"""The frequent operations, each with the only field on which its rights depend."""
 _WITH_ACTOR = frozenset(each for each in get_args(ClientOperation) if "actor" in each.__struct_fields__)
 
 
@@ -65,10 +68,31 @@ class IdempotencyKey(Protocol):
         """Return the digests that the release with store format 2 computed, or None if it had no such key."""
 
 
+class Part(msgspec.Struct):
+    """A request that is one operation on the queue or topic `name`. A subclass adds what its response needs."""
+
+    name: str
+    operation: Send | Publish | Ack
+    block: bytes = b""
+    key: IdempotencyKey | None = None
+
+
 class Submitter:
     """Submits operations for an authenticated client. It holds no reference to the request or its connection."""
 
-    __slots__ = ("_app", "_consumers", "_errors", "_grant", "_keys", "_process", "_timeout_ms", "client")
+    __slots__ = (
+        "_allowed",
+        "_app",
+        "_consumers",
+        "_errors",
+        "_grant",
+        "_keys",
+        "_owner",
+        "_principal",
+        "_process",
+        "_timeout_ms",
+        "client",
+    )
 
     def __init__(
         self, app: web.Application, grant: Grant, errors: AccessErrors, process: ClientProcess | None = None
@@ -79,6 +103,10 @@ class Submitter:
             self._consumers = app[CONSUMERS]
         self._app = app
         self._grant = grant
+        self._owner = grant.owner
+        self._principal = grant.principal
+        self._allowed: dict[type, str] = {}
+        """The name for which each of `_NAME_FIELDS` was last allowed. A grant never changes."""
         self._errors = errors
         self.client = app[CLIENT]
         self._keys = app[KEYS]
@@ -108,9 +136,13 @@ class Submitter:
         grant = self._grant
         if grant.error is not None and (not local or isinstance(grant.error, UnknownKeysError)):
             raise grant.error
-        if (need := grant.missing(operation)) is not None:
-            raise self._errors.forbidden(grant, need)
-        if (excess := grant.excess(operation)) is not None:
+        field = _NAME_FIELDS.get(type(operation))
+        if field is None or self._allowed.get(type(operation)) != getattr(operation, field):
+            if (need := grant.missing(operation)) is not None:
+                raise self._errors.forbidden(grant, need)
+            if field is not None:
+                self._allowed[type(operation)] = getattr(operation, field)
+        if grant.throttle is not None and (excess := grant.excess(operation)) is not None:
             raise self._errors.too_many(excess)
         return grant.bound(self._with_actor(operation) if type(operation) in _WITH_ACTOR else operation)
 
@@ -138,19 +170,24 @@ class Submitter:
         if adopt.actor is not None and all(map(self._grant.allows, needs)):
             await self._execute(reservation, adopt, b"", None, None)
 
-    def with_keys[C: Send | Publish](
-        self, send: C, places: list[tuple[int, int]], keys: list[IdempotencyKey]
-    ) -> C | None:
-        """Add the idempotency keys of a send's or publish's requests, given the position and count of their messages.
+    def begin(self, part: Part, waiter: Waiter) -> Request | None:
+        """Authorize a part and submit it (`ShardRouter.begin`). Raises the errors of `authorize`.
 
-        Returns None while records of store format 2 may exist. Only a request that runs alone looks those up.
+        The caller repeats a refused part with `submit`. None means that it must use `submit` at once: a rate quota
+        would count the part twice, or its idempotency key may have a record of store format 2.
         """
-        if self.client.shard_0.has_old_idempotency_keys:
+        grant = self._grant
+        key = part.key
+        if grant.throttle is not None and grant.is_rate_limited(part.name):
             return None
-        owner = self._grant.owner
-        principal = self._grant.principal
-        stored = [SendKey(*at, *key.digests(send, principal), owner) for at, key in zip(places, keys, strict=True)]
-        return msgspec.structs.replace(send, keys=stored)
+        operation: Operation = self.authorize(part.operation)
+        if key is not None:
+            if self.client.shard_0.has_old_idempotency_keys:
+                return None
+            operation = Keyed(*key.digests(operation, self._principal), operation, self._owner)  # type: ignore[arg-type]
+        if grant.key is not None:
+            self._keys.uses.note(self._owner)
+        return self.client.begin(operation, part.block, waiter, self._timeout_ms)
 
     def submit[OutcomeT: Outcome](
         self,
@@ -240,7 +277,7 @@ class Submitter:
         if key is not None:
             # The request that creates the first access key is anonymous, but its retry may use the new key. Without an
             # owner, both have the same digests.
-            owner, principal = ("", "") if type(plain) is CreateAccessKey else (grant.owner, grant.principal)
+            owner, principal = ("", "") if type(plain) is CreateAccessKey else (self._owner, self._principal)
             digests = key.digests(plain, principal)
             operation = _with_stable_token(plain, digests[0])
             if client.shard_0.has_old_idempotency_keys and (old := key.format_2_digests()) is not None:
@@ -250,12 +287,19 @@ class Submitter:
         # first request.
         if grant.key is not None:
             self._keys.uses.note(grant.key.id)
-        if type(plain) is Receive:
-            reply = await self._receive(plain, operation)
-        else:
-            if self._process is not None and type(plain) is Extend:
+        submitted_s = time.time()
+        activity = None
+        if self._process is not None:
+            if type(plain) is Receive:
+                activity = self._consumers[plain.queue, plain.consumer, self._process]
+                activity.polled_s = submitted_s
+            elif type(plain) is Extend:
                 self._consumers.note_extension(plain, self._process)
-            reply = await client.submit(operation, block, timeout_ms=self._timeout_ms)
+        reply = await client.submit(operation, block, timeout_ms=self._timeout_ms)
+        if type(plain) is Receive and time.time() - submitted_s > LEASE_S_MIN:
+            reply = await replace_if_expired(client, operation, reply, submitted_s, self._timeout_ms)
+        if activity is not None and type(received := reply.outcome) is Received and received.deliveries:
+            activity.deliveries.append((received.token, (), 0, 0))
         if type(reply.outcome) is Refused:
             if key is not None and key.is_optional and reply.outcome.code in _KEY_NOT_STORED:
                 return await self._execute(reservation, plain, block, None, as_error)
@@ -268,23 +312,6 @@ class Submitter:
         # The records that a command has replaced are not sent to the client, and the command has taken effect.
         if len(reply.block) > UNCOUNTED_BYTES and type(plain) not in REPLACING:
             reserve_for_reply(reservation, reply, client, operation)
-        return reply
-
-    async def _receive(self, receive: Receive, operation: Operation) -> Reply[Any]:
-        """Submit `operation`, which is `receive` with its idempotency key, and record the consumer's activity.
-
-        If the lease has ended before the reply can be passed on, return the reply to a second receive instead.
-        """
-        submitted_s = time.time()
-        activity = None
-        if self._process is not None:
-            activity = self._consumers[receive.queue, receive.consumer, self._process]
-            activity.polled_s = submitted_s
-        reply = await self.client.submit(operation, b"", timeout_ms=self._timeout_ms)
-        if time.time() - submitted_s > LEASE_S_MIN:
-            reply = await replace_if_expired(self.client, operation, reply, submitted_s, self._timeout_ms)
-        if activity is not None and type(received := reply.outcome) is Received and received.deliveries:
-            activity.deliveries.append((received.token, (), 0, 0))
         return reply
 
 

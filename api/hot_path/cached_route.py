@@ -17,8 +17,9 @@ from trimaran.api.access import sigv4
 from trimaran.api.access.authentication import GRANT, SERVICE
 from trimaran.api.access.checks import http_request, is_local
 from trimaran.api.aws.protocols import new_request_id
-from trimaran.api.gateway.batcher import Part
 from trimaran.api.gateway.context import CLIENT
+from trimaran.api.gateway.submit import submitter_of
+from trimaran.api.gateway.submitter import Part
 from trimaran.api.http.encoder import ChunkedJson
 from trimaran.api.http.memory_budget import Reservation
 
@@ -39,7 +40,8 @@ class CachedRoute(ABC):
     response_headers: Mapping[str, str]
     id_header = ""
     """The name of the response header that carries a newly generated request id. If empty, responses have no id."""
-    may_batch = False
+    has_parts = False
+    """Whether `part` may return a `Part`."""
     reads_headers = True
     """Whether the methods `part` and `serve` read any of the headers whose values vary between requests."""
     layout: Layout | None = None
@@ -60,6 +62,7 @@ class CachedRoute(ABC):
         """Whether the request was served because of its connection's user. Other users have the same address."""
         self.app = request.app
         self.client = request.app[CLIENT]
+        self.submitter = submitter_of(request)
         names = [prefix.partition(":")[0].lower() for prefix in prefixes]
         self.length_at = names.index("content-length")
         """The index of Content-Length in the list of the headers whose values vary between requests."""
@@ -113,19 +116,16 @@ class CachedRoute(ABC):
         return headers
 
     def part(self, values: list[str], body: bytes) -> Part | None:
-        """Convert a request to a `Part`, which can be submitted in one batch with the parts of other requests.
-
-        If this method returns None or raises an exception, the request is served on its own.
-        """
+        """Convert a request to a `Part`, which needs no task. After None or an exception, `serve` gets the request."""
         return None
 
-    def content(self, part: Any, result: Any) -> Content:
-        """Return the response body for the result of a part."""
+    def content(self, part: Any, outcome: Any) -> Content:
+        """Return the response body for the outcome of a part."""
         raise NotImplementedError
 
     @abstractmethod
     def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Awaitable[Content]:
-        """Execute a request alone, and return the response body. Raises the same errors as the route's handler."""
+        """Execute a request, and return the response body. Raises the same errors as the route's handler."""
 
     @abstractmethod
     def refusal(self, error: Exception) -> web.Response:

@@ -15,7 +15,8 @@ from aiohttp.streams import EMPTY_PAYLOAD
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.checks import is_own_user
 from trimaran.api.aws.endpoint import ACTION
-from trimaran.api.gateway.batcher import Batcher, Part
+from trimaran.api.gateway.submitter import Part
+from trimaran.api.gateway.taskless import Taskless
 from trimaran.api.hot_path import native, sns, sqs
 from trimaran.api.hot_path.cached_route import CachedRoute, Content, Layout
 from trimaran.api.hot_path.header_templates import KnownHead, RouteCache, is_exactly
@@ -60,20 +61,19 @@ class HotConnection(Connection):
 
     The connection serves these requests itself, one at a time. It passes all other data to aiohttp.
 
-    Such a request may be submitted in one batch with the requests of other connections. For that purpose, this class
-    implements `api.gateway.batcher.Member`.
+    Small sends, publishes and acks need no task. For them, this class implements `api.gateway.taskless.Member`.
     """
 
     __slots__ = (
-        *("_batcher", "_body_timer", "_hot_task", "_is_parser_idle", "_last_data", "_pending_data", "_route_cache"),
-        *("_content", "_held_head", "_is_hot", "_layout", "_route", "_started_s", "_values", "grant"),
+        *("_taskless", "_body_timer", "_hot_task", "_is_parser_idle", "_last_data", "_pending_data", "_route_cache"),
+        *("_content", "_held_head", "_is_hot", "_layout", "_route", "_started_s", "_values", "submitter"),
         *("_is_own_user", "_last_size"),
     )
 
-    def __init__(self, server: GuardedServer, route_cache: RouteCache, batcher: Batcher, **options: Any) -> None:
+    def __init__(self, server: GuardedServer, route_cache: RouteCache, taskless: Taskless, **options: Any) -> None:
         super().__init__(server, **options)
         self._route_cache = route_cache
-        self._batcher = batcher
+        self._taskless = taskless
         self._last_data = b""
         """The start of the data that aiohttp's parser has received since it was last idle. Once aiohttp has served the
         request in this data, the request's headers are cached, so that similar requests can bypass the parser.
@@ -208,23 +208,25 @@ class HotConnection(Connection):
         self._values = values
         self._content = body
         self._started_s: float | None = time.monotonic()
-        self.grant = grant = route.grant
-        if grant.key is not None:
-            self.reservation.transfer_to(grant.key.id)
-        if route.may_batch:
-            self._batcher.add(self)
+        self.submitter = route.submitter
+        if (key := route.grant.key) is not None:
+            self.reservation.transfer_to(key.id)
+        if route.has_parts:
+            self._taskless.add(self)
         else:
-            self.run_alone()
+            self.run_in_task()
 
     def prepare(self) -> Part | None:
-        """Decode the request into a `Part` that can join a batch. Return None if the request cannot be batched."""
+        """Decode the request into a `Part`. Return None if it needs a task."""
         return self._route.part(self._values, self._content)
 
-    def run_alone(self) -> None:
-        """Start the request in a task of its own."""
-        self._hot_task = self._loop.create_task(self._serve_alone())
+    def run_in_task(self) -> None:
+        """Start the request in a task, which runs at once until it waits for the cluster."""
+        task = asyncio.Task(self._serve(), loop=self._loop, eager_start=True)
+        if not task.done():  # otherwise it has responded, which may have started another task
+            self._hot_task = task
 
-    async def _serve_alone(self) -> None:
+    async def _serve(self) -> None:
         try:
             if time_slice.is_used_up():
                 await time_slice.wait_for_next()
@@ -234,9 +236,9 @@ class HotConnection(Connection):
         except Exception as error:
             self.fail(error)
 
-    def succeed(self, part: Part, result: Any) -> None:
-        """Respond with the result of the request's part of a batch."""
-        self._respond(self._route.content(part, result))
+    def succeed(self, part: Part, outcome: Any) -> None:
+        """Respond with the outcome of the request's part."""
+        self._respond(self._route.content(part, outcome))
 
     def fail(self, error: Exception) -> None:
         """Respond with an error, and count the error in the metrics."""
@@ -279,7 +281,7 @@ class HotConnection(Connection):
         try:
             await StreamWriter(self, self._loop).drain()
         except asyncio.CancelledError, ConnectionError:
-            return  # the connection is lost, as in `_serve_alone`
+            return  # the connection is lost, as in `_serve`
         self.reservation.end()
         self._leave_hot_path()
 
@@ -293,7 +295,7 @@ class HotConnection(Connection):
             if is_lost or not sent.keep_alive:
                 self.force_close()
         except asyncio.CancelledError:
-            return  # the connection is lost, as in `_serve_alone`
+            return  # the connection is lost, as in `_serve`
         except Exception as error:
             self._close_after(error)
         self._leave_hot_path()
@@ -348,7 +350,7 @@ class HotConnection(Connection):
         self._take_pending()
         self._last_data = b""
         if self._is_hot:
-            self._batcher.abandon(self)
+            self._taskless.abandon(self)
             self._count(ABANDONED)
             self._leave_hot_path()
 

@@ -6,8 +6,8 @@ from typing import Any
 
 from aiohttp import web
 
-from trimaran.api.gateway.batcher import AckPart, Missed, PublishPart, SendPart
-from trimaran.api.gateway.submit import Submit, submit_with, submitter_of
+from trimaran.api.gateway.submit import Submit, submit_with
+from trimaran.api.gateway.submitter import Part
 from trimaran.api.gateway.tracing import TRACEPARENT, X_RAY_HEADER, trace_of
 from trimaran.api.hot_path.cached_route import CachedRoute, Content, Headers
 from trimaran.api.http.drain import DRAIN
@@ -30,6 +30,7 @@ from trimaran.api.native.messages import publish, receive, send, settle
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.publish import Published
 from trimaran.storage.operations.send import Sent
+from trimaran.storage.operations.settle import Settled
 
 
 class _Native(CachedRoute):
@@ -45,7 +46,6 @@ class _Native(CachedRoute):
         self.metric_label = route_of(request)
         self.reads_headers = any(name in request.headers for name in ("Idempotency-Key", TRACEPARENT, X_RAY_HEADER))
         self._name = queue_name(request, self.resource)
-        self._submitter = submitter_of(request)
         self._scope = KeyScope(request)
 
     def _key(self, headers: Headers, body: bytes) -> RequestKey | None:
@@ -55,7 +55,7 @@ class _Native(CachedRoute):
         """Return a `Submit` that checks the idempotency key when it is called: after the messages, as routes do."""
 
         def submit(*arguments: Any, **options: Any) -> Any:
-            return submit_with(self._submitter, reservation, self._key(headers, body), *arguments, **options)
+            return submit_with(self.submitter, reservation, self._key(headers, body), *arguments, **options)
 
         return submit
 
@@ -65,17 +65,17 @@ class _Native(CachedRoute):
 
 class _Send(_Native):
     status = 201
-    may_batch = True
+    has_parts = True
 
-    def part(self, values: list[str], body: bytes) -> SendPart | None:
+    def part(self, values: list[str], body: bytes) -> Part | None:
         messages, _ = send.batch_of(send.parse_send(body, self._form))
         if self.reads_headers:
             headers = self.headers(values)
             return send.part_of(self._name, messages, trace_of(headers), self._key(headers, body))
         return send.part_of(self._name, messages)
 
-    def content(self, part: SendPart, result: Sent) -> Content:
-        return encode(send.SentOut(send.sent_messages(result)), self._type)
+    def content(self, part: Part, outcome: Sent) -> Content:
+        return encode(send.SentOut(send.sent_messages(outcome)), self._type)
 
     async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         headers = self.headers(values)
@@ -87,17 +87,17 @@ class _Send(_Native):
 class _Publish(_Native):
     resource = "topic"
     status = 201
-    may_batch = True
+    has_parts = True
 
-    def part(self, values: list[str], body: bytes) -> PublishPart | None:
+    def part(self, values: list[str], body: bytes) -> Part | None:
         params = publish.parse_publish(body, self._form)
         if self.reads_headers:
             headers = self.headers(values)
             return publish.part_of(self._name, params, trace_of(headers), self._key(headers, body))
         return publish.part_of(self._name, params, {}, None)
 
-    def content(self, part: PublishPart, result: Published) -> Content:
-        return encode(publish.published(result), self._type)
+    def content(self, part: Part, outcome: Published) -> Content:
+        return encode(publish.published(outcome), self._type)
 
     async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         headers = self.headers(values)
@@ -110,7 +110,7 @@ class _Receive(_Native):
     async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         params = parse(body, receive.ReceiveIn, self._form)
         operation = receive.receive_of(self._name, params, self._form)
-        caller = self._submitter, self._key(self.headers(values), body), self.app[DRAIN]
+        caller = self.submitter, self._key(self.headers(values), body), self.app[DRAIN]
         return encode(
             await receive.receive(*caller, operation, params, reservation, raw=self._type == MSGPACK), self._type
         )
@@ -122,7 +122,7 @@ class _Settle(_Native):
 
     async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         params = parse(body, self.params, self._form)
-        submit = partial(submit_with, self._submitter, reservation, self._key(self.headers(values), body))
+        submit = partial(submit_with, self.submitter, reservation, self._key(self.headers(values), body))
         return encode(await self.run(submit, self._name, params, self.client), self._type)
 
 
@@ -139,13 +139,13 @@ class _Extend(_Settle):
 class _Ack(_Settle):
     params = settle.AckIn
     run = staticmethod(settle.ack)
-    may_batch = True
+    has_parts = True
 
-    def part(self, values: list[str], body: bytes) -> AckPart | None:
+    def part(self, values: list[str], body: bytes) -> settle.AckPart | None:
         return None if "Idempotency-Key" in self.headers(values) else settle.part_of(self._name, body, self._form)
 
-    def content(self, part: AckPart, result: dict[str, Missed]) -> Content:
-        return encode(settle.acked(part, result), self._type)
+    def content(self, part: settle.AckPart, outcome: Settled) -> Content:
+        return encode(settle.acked(part, outcome), self._type)
 
 
 KINDS: dict[object, type[_Send | _Publish | _Receive | _Nack | _Extend | _Ack]] = {

@@ -23,7 +23,7 @@ class SnsRoute(CachedRoute):
 
     response_headers = frozendict({"Content-Type": XML_TYPE, "Server": SERVER})
     id_header = REQUEST_ID
-    may_batch = True
+    has_parts = True
 
     def __init__(self, request: web.Request, prefixes: list[str]) -> None:
         super().__init__(request, prefixes)
@@ -50,8 +50,8 @@ class SnsRoute(CachedRoute):
     def part(self, values: list[str], body: bytes) -> publish.TopicPart | None:
         return publish.part_of(self.app[CONTEXT], self._location, *self._read(values, body))
 
-    def content(self, part: publish.TopicPart, result: Published) -> Content:
-        return SNS_QUERY.render_response(self._action, publish.published_shape(part, result), new_request_id()).body
+    def content(self, part: publish.TopicPart, outcome: Published) -> Content:
+        return SNS_QUERY.render_response(self._action, publish.published_shape(part, outcome), new_request_id()).body
 
     async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         params, invocation = self._read(values, body)

@@ -10,14 +10,14 @@ from trimaran.api.aws.calls import Invocation
 from trimaran.api.aws.protocols import JSON_TYPE, REQUEST_ID, SQS, SQS_JSON, action_of_target, new_request_id
 from trimaran.api.aws.shapes import sqs as shapes
 from trimaran.api.aws.sqs import send, settle
-from trimaran.api.gateway.batcher import Part
 from trimaran.api.gateway.context import CONTEXT
+from trimaran.api.gateway.submitter import Part
 from trimaran.api.hot_path.cached_route import CachedRoute, Content
 from trimaran.api.http.memory_budget import Reservation
 from trimaran.api.http.problem import SERVER
 
-_BATCHED = ("SendMessage", "DeleteMessage")
-_WITH_BATCH_ACTION = (*_BATCHED, "ChangeMessageVisibility")
+_WITH_PARTS = ("SendMessage", "DeleteMessage")
+_WITH_BATCH_ACTION = (*_WITH_PARTS, "ChangeMessageVisibility")
 _ACTIONS = ("ReceiveMessage", *_WITH_BATCH_ACTION, *(f"{action}Batch" for action in _WITH_BATCH_ACTION))
 TARGETS = frozenset(f"AmazonSQS.{action}" for action in _ACTIONS)
 """The values of `X-Amz-Target` whose requests can take the hot path."""
@@ -33,7 +33,7 @@ class SqsRoute(CachedRoute):
         super().__init__(request, prefixes)
         self._action = action_of_target(request.headers["X-Amz-Target"])
         self.metric_label = request[endpoint.ACTION]
-        self.may_batch = self._action in _BATCHED
+        self.has_parts = self._action in _WITH_PARTS
         self._new_call = endpoint.call_factory(request, self.grant, SQS.name, self._action)
 
     def part(self, values: list[str], body: bytes) -> Part | None:
@@ -44,8 +44,8 @@ class SqsRoute(CachedRoute):
         ids = self.app[CONTEXT].known_message_ids
         return None if ids is None else send.part_of(params, endpoint.read_invocation(self.headers(values), body), ids)
 
-    def content(self, part: Part, result: Any) -> Content:
-        return msgspec.json.encode(send.sent_shape(part, result)) if isinstance(part, send.MessagePart) else b""
+    def content(self, part: Part, outcome: Any) -> Content:
+        return msgspec.json.encode(send.sent_shape(part, outcome)) if isinstance(part, send.MessagePart) else b""
 
     async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         params = SQS_JSON.read(self._action, body)

@@ -11,7 +11,7 @@ Streams with different temporary keys can thus share one `Caller`, which lets th
 import asyncio
 import sys
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from aiohttp import web
@@ -58,7 +58,7 @@ class Caller:
         app: web.Application,
         grant: Grant,
         reservation: Reservation,
-        start: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+        start: Callable[..., asyncio.Task[None]],
     ) -> None:
         """`reservation` is empty, and names the caller's account. `start` runs a task: see `Streams.start`."""
         self.app = app

@@ -15,13 +15,14 @@ from trimaran.api.access.authentication import no_key
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant
 from trimaran.api.gateway.context import CLIENT
+from trimaran.api.gateway.taskless import Taskless
 from trimaran.api.http.connection import CLOSE_DELAY_S
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
-from trimaran.api.stream.batches import FrameBatcher, Requests
+from trimaran.api.stream.batches import Requests
 from trimaran.api.stream.callers import TRACER, Caller, identity_of
 from trimaran.api.stream.channel import Channel
 from trimaran.api.stream.departures import Departures
@@ -31,6 +32,8 @@ from trimaran.api.stream.websocket import CloseCode
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
 
+CLOSING_POLL_S = 0.005
+"""Interval at which a gateway that is stopping checks whether the requests of its streams have ended."""
 CHECK_S = 1.0
 """How often idle streams are checked for silence, for revoked or expired keys, and for paused subscriptions."""
 SILENCE_CHECK_ROUNDS = 3
@@ -73,15 +76,15 @@ class Streams:
         self._callers: dict[object, Shared] = {}
         self._subscription_counts = Counter[str]()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._batcher = FrameBatcher(app, self.start)
+        self._taskless = Taskless(app[CLIENT])
         self._checks: asyncio.Task[None] | None = None
         self._refreshing: dict[Caller, asyncio.Task[None]] = {}
         self.departures = Departures(app[CLIENT], pending_max=2 * self._settings.connections_max)
         self._paused_pools = PausedPools(app[CLIENT], self._settings.request_timeout_ms, self.start)
 
-    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def start(self, work: Coroutine[Any, Any, None], *, eager_start: bool = False) -> asyncio.Task[None]:
         """Run `work`, which must handle all its errors, in a task that the shutdown waits for."""
-        task = asyncio.get_running_loop().create_task(work)
+        task = asyncio.Task(work, loop=asyncio.get_running_loop(), eager_start=eager_start)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
@@ -117,7 +120,7 @@ class Streams:
             caller = Caller(self._app, confirmed, reservation, self.start)
             caller.tracer = request.get(TRACER)
             pools = Pools(caller, self._subscription_counts)
-            self._callers[identity] = Shared(caller, Requests(caller, self._batcher), pools)
+            self._callers[identity] = Shared(caller, Requests(caller, self._taskless), pools)
         return self._callers[identity]
 
     async def _check_periodically(self) -> None:
@@ -188,8 +191,8 @@ class Streams:
             self._checks.cancel()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._settings.request_timeout_ms / 1000):
-                while self._tasks:  # a batch may start further tasks
-                    await asyncio.wait(self._tasks)
+                while self._tasks or self._taskless.pending:  # noqa: ASYNC110  # each may start the other
+                    await asyncio.sleep(CLOSING_POLL_S)
         had_streams = bool(self.open)
         for stream in list(self.open):
             stream.close(CloseCode.DRAINING)

@@ -16,20 +16,18 @@ A refusal guarantees that the operation had no effect, but for a resent operatio
 
 import asyncio
 import secrets
-import time
 from collections.abc import Awaitable
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any, Literal, Protocol
+from typing import Any, Literal, Protocol, cast
 
+import msgspec
 from msgspec.structs import replace
 
 from trimaran.cluster.client.control import ControlClient, Observer
 from trimaran.cluster.client.deadlines import Deadlines
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.fan_outs import FanOuts
 from trimaran.cluster.client.links import Leader
-from trimaran.cluster.client.merging import Merged, MergePart, Merging
+from trimaran.cluster.client.merging import MergeKey, Merging, Request, Waiter, merge, split
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.diagnosis.full_stores import describe_full_stores
 from trimaran.cluster.leader.disk_space import STORE_FULL
@@ -43,7 +41,6 @@ from trimaran.storage.operations.command import Returns, level_of
 from trimaran.storage.operations.entry import (
     ITEM_HEADER,
     Forget,
-    Keyed,
     Operation,
     Outcome,
     decode_outcome,
@@ -94,31 +91,19 @@ class Submit(Protocol):
         """Submit an operation."""
 
 
-@dataclass(slots=True, eq=False)
-class _Call:
+class _Call(msgspec.Struct, eq=False):
     """An operation in flight, for one request or several merged ones. `sent_to` is the leader it was last sent to."""
 
     seq: int
     operation: Operation
     item: bytes
-    future: asyncio.Future[Reply] | Merged
-    receive: Receive | None
-    is_keyed: bool
-    may_wait: bool
-    """Whether the leader may hold the operation as a long poll, so that abandoning it needs a cancel frame."""
+    requests: list[Request]
+    merge_key: MergeKey | None
+    """The merge queue in which it counts as in flight, if any."""
     sent_to: Leader | None = None
     is_resent: bool = False
     is_abandoned: bool = False
-    """Whether this is a receive whose caller has stopped waiting, and whose outcome is still unknown."""
-
-    @property
-    def releasable_receive(self) -> Receive | None:
-        """This call's receive, if its messages must be released when they do not reach the caller. Otherwise None.
-
-        The messages of a receive with an idempotency key are not released. The caller may retry with the same key,
-        possibly on another node, and the retry must return the same lease.
-        """
-        return None if self.is_keyed else self.receive
+    """Whether this is a receive whose callers have stopped waiting, and whose outcome is still unknown."""
 
 
 class ShardClient(ControlClient):
@@ -143,7 +128,7 @@ class ShardClient(ControlClient):
         self._unsent: list[_Call] = []
         self._flushing = False
         self._last_leader: Leader | None = None
-        self._merging = Merging(self._schedule_flush)
+        self._merging = Merging()
         self._deadlines = Deadlines(self._time_out)
         self._release_tasks: set[asyncio.Task[None]] = set()
         self._route_release = route
@@ -164,8 +149,7 @@ class ShardClient(ControlClient):
     @property
     def in_flight(self) -> int:
         """Number of requests that are waiting for a response."""
-        calls = [len(call.future.parts) if isinstance(call.future, Merged) else 1 for call in self._calls.values()]
-        return sum(calls) + self._merging.waiting
+        return sum([len(call.requests) for call in self._calls.values()]) + len(self._merging.waiting)
 
     @property
     def submitted(self) -> int:
@@ -177,121 +161,124 @@ class ShardClient(ControlClient):
         """Whether idempotency records from before a store migration may still exist."""
         return self.links.has_old_idempotency_keys
 
-    @property
-    def fan_outs(self) -> FanOuts:
-        """How far the publishes to this shard's topics may be combined."""
-        return self._merging.fan_outs
-
     # --- operations ---------------------------------------------------------------------------------------------------
 
     async def submit[OutcomeT: Outcome](
         self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
     ) -> Reply[OutcomeT | Refused]:
-        """Submit `operation` to the leader and return its outcome.
-
-        The operation is batched with others from the same event-loop iteration, and resent with the same id after a
-        leader change. If a receive is cancelled, any messages that it leased are released, unless it has an idempotency
-        key.
-
-        Raises `ClusterError` if there is no response within `timeout_ms`, plus the `wait_ms` of a long poll.
-        """
-        self._raise_if_unavailable()
-        timeout_s = timeout_ms / 1000
-        if self._merging.can_merge(operation, block):
-            began_s = time.monotonic()
-            part = self._merging.add(operation, block)
-            waiting = self._deadlines.add(part, timeout_s)
-            try:
-                reply: Reply[Any] | None = await part.future
-                if time_slice.is_used_up():  # many requests may have been woken together
-                    await time_slice.wait_for_next()
-            except asyncio.CancelledError, ClusterError:
-                self._abandon_part(part)
-                raise
-            finally:
-                del waiting[part], part  # break the cycle part → error → traceback → this frame, which holds the body
-            if reply is not None:  # None means that the operation must be resubmitted alone
-                return reply
-            timeout_s -= time.monotonic() - began_s
-        return await self._submit_alone(operation, block, timeout_s)
-
-    async def _submit_alone(self, operation: Operation, block: bytes, timeout_s: float) -> Reply[Any]:
-        future: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
-        call = self._begin(operation, block, future)
-        self._schedule_flush()
-        total_s = timeout_s + _longest_wait_ms(operation) / 1000
-        waiting = self._deadlines.add(call, total_s)
+        """Like `begin`, but wait for the reply. Cancelling the task cancels the request. Raises `ClusterError`."""
+        future: asyncio.Future[Reply[Any]] = asyncio.get_running_loop().create_future()
+        request = self.begin(operation, block, future, timeout_ms)
         try:
             reply = await future
             if time_slice.is_used_up():  # many requests may have been woken together
                 await time_slice.wait_for_next()
             return reply
         except asyncio.CancelledError:
-            self._abandon(call)
+            if future.done() and not future.cancelled() and future.exception() is None:
+                self._release_lost(request, future.result())
+            self.cancel(request)
             raise
         finally:
-            del waiting[call], call, future  # break the same cycle as in `submit`
+            del future, request  # break the cycle future → error → traceback → this frame, which holds the body
 
-    def _time_out(self, waiter: _Call | MergePart) -> None:
-        if isinstance(waiter, MergePart):
-            waiter.expire(TIMED_OUT)
-        elif waiter.seq in self._calls:  # otherwise the response has arrived, and its task has not run yet
-            self._fail(waiter, TIMED_OUT)
+    def begin(self, operation: Operation, block: bytes, waiter: Waiter, timeout_ms: int) -> Request:
+        """Submit `operation` to the leader. Raises `ClusterError` if the leader is known to be out of reach.
 
-    def _begin(self, operation: Operation, block: bytes, future: asyncio.Future[Reply] | Merged) -> _Call:
-        """Assign an id to an operation, and queue it for the next flush."""
-        inner = operation.inner
-        receive = inner if type(inner) is Receive else None
-        self._seq += 1
-        item = encode_item(self._session, self._seq, operation, block)
-        is_keyed = type(operation) is Keyed
-        may_wait = inner.traits.waits
-        call = self._calls[self._seq] = _Call(self._seq, operation, item, future, receive, is_keyed, may_wait)
+        The operation is sent with the others of this event-loop iteration, and resent with the same id after a leader
+        change. `waiter` later gets the reply, or a `ClusterError` if there is none within `timeout_ms`, plus the
+        `wait_ms` of a long poll.
+        """
+        self._raise_if_unavailable()
+        request = Request(operation, block, waiter, self.links.shard)
+        if not self._merging.add(request):
+            self._begin([request], operation, block)
+        request.deadline = self._deadlines.add(request, timeout_ms / 1000)
+        if not self._flushing:
+            self._schedule_flush()
+        return request
+
+    def cancel(self, request: Request) -> None:
+        """Give up a request. It may still take effect if it has been sent. Requests merged with it are not affected.
+
+        If a receive has leased messages, they are released, unless it has an idempotency key.
+        """
+        if self._end(request) is not None:
+            self._abandon_if_last(request, was_cancelled=True)
+
+    def _end(self, request: Request) -> Waiter | None:
+        """Detach a request from its deadline and its waiter. Return the waiter, unless the request has ended before."""
+        waiter, request.waiter = request.waiter, None
+        if waiter is not None and request.deadline is not None:
+            del request.deadline[request]
+        return waiter
+
+    def _time_out(self, request: Request) -> None:
+        if request.waiter is None:  # the failure of an earlier request has ended it
+            return
+        wait_ms = 0 if request.merge_key or request.is_in_wait else wait_ms_of(request.operation)
+        if wait_ms:  # if the queue's default applies, assume the longest allowed wait
+            request.is_in_wait = True
+            request.deadline = self._deadlines.add(request, (wait_ms if wait_ms > 0 else WAIT_MS_MAX) / 1000)
+        else:
+            self._fail_request(request, TIMED_OUT)
+            self._abandon_if_last(request, was_cancelled=False)
+
+    def _begin(self, requests: list[Request], operation: Operation, block: bytes) -> None:
+        """Assign an id to the operation that carries `requests`, and queue it for the next flush."""
+        seq = self._seq + 1
+        call = _Call(seq, operation, encode_item(self._session, seq, operation, block), requests, requests[0].merge_key)
+        self._seq = seq
+        self._calls[seq] = call
         self._unsent.append(call)
-        return call
+        for request in requests:
+            request.seq = seq
+
+    def _fail_request(self, request: Request, detail: str) -> None:
+        call = self._calls.get(request.seq)
+        outcome: Literal["not_done", "unknown"] = "unknown" if call and call.sent_to is not None else "not_done"
+        if (waiter := self._end(request)) is not None:
+            with suppress(asyncio.InvalidStateError):  # the future was cancelled, and its task has not run yet
+                waiter.set_exception(ClusterError(outcome, detail))
 
     def _fail(self, call: _Call, detail: str) -> None:
-        outcome: Literal["not_done", "unknown"] = "unknown" if call.sent_to is not None else "not_done"
-        if isinstance(call.future, Merged):
-            call.future.fail(outcome, detail)
-        elif not call.future.done():
-            call.future.set_exception(ClusterError(outcome, detail))
-        self._abandon(call)
+        for request in call.requests:
+            self._fail_request(request, detail)
+        self._abandon(call, was_cancelled=False)
 
-    def _abandon(self, call: _Call) -> None:
-        """Stop waiting for an operation that was cancelled or has failed.
+    def _abandon_if_last(self, request: Request, *, was_cancelled: bool) -> None:
+        call = self._calls.get(request.seq)
+        if call is not None and all(each.waiter is None for each in call.requests):
+            self._abandon(call, was_cancelled=was_cancelled and request.merge_key is None)
+
+    def _abandon(self, call: _Call, *, was_cancelled: bool) -> None:
+        """Stop waiting for an operation whose requests were all cancelled, or have failed.
 
         A receive that was already sent stays in flight until its outcome arrives, unless it has an idempotency key. The
         receive may still take effect, and lease messages that no consumer gets. `_complete` then releases the messages.
         """
         if call.is_abandoned:
             return
-        receive = call.releasable_receive
-        reply = None if isinstance(call.future, Merged) else _result_of(call.future)
-        if reply is not None:
-            # The reply has arrived, but the caller was cancelled before it could read the reply.
-            if receive is not None:
-                self.release_messages(receive, reply.outcome)
-            return
-        if call.sent_to is None or not call.may_wait:
+        if call.sent_to is None or not call.operation.inner.traits.waits:
             self._finish(call)
             return
         # The operation may be a long poll that is still waiting on the leader, so tell the leader to drop it.
         call.sent_to.connection.send(CANCEL, CANCEL_PAYLOAD.pack(self._session, call.seq))
-        if receive is None:
+        if type(call.operation) is not Receive:
             self._finish(call)
             return
+        self._leave_merge_queue(call)
         # A call in flight is resent after a reconnection, and a resent receive could lease messages. So replace the
         # receive with `OUTCOME_PROBE`, which only asks for the outcome of the receive.
         call.is_abandoned = True
         call.operation = OUTCOME_PROBE
         call.item = encode_item(self._session, call.seq, OUTCOME_PROBE)
-        self._ask_for_outcome_later(call)
+        self._ask_for_outcome_later(call, was_cancelled)
 
-    def _ask_for_outcome_later(self, call: _Call) -> None:
-        asyncio.get_running_loop().call_later(NACK_TIMEOUT_MS / 1000, self._ask_for_outcome, call)
+    def _ask_for_outcome_later(self, call: _Call, was_cancelled: bool) -> None:
+        asyncio.get_running_loop().call_later(NACK_TIMEOUT_MS / 1000, self._ask_for_outcome, call, was_cancelled)
 
-    def _ask_for_outcome(self, call: _Call) -> None:
+    def _ask_for_outcome(self, call: _Call, was_cancelled: bool) -> None:
         """Send `OUTCOME_PROBE` repeatedly to learn the outcome of a receive whose caller has stopped waiting.
 
         The attempts have no deadline. If the shard has lost its quorum, the receive can still commit when the quorum
@@ -299,7 +286,6 @@ class ShardClient(ControlClient):
         """
         if call.seq not in self._calls:
             return  # the outcome has arrived
-        was_cancelled = not isinstance(call.future, Merged) and call.future.cancelled()
         has_same_leader = not call.is_resent and call.sent_to == self.links.leader
         if was_cancelled and has_same_leader:
             # The receive has leased nothing. The leader has not changed, so it would have sent the outcome by now if
@@ -310,18 +296,16 @@ class ShardClient(ControlClient):
         if self.links.leader is not None:
             self._unsent.append(call)
             self._schedule_flush()
-        self._ask_for_outcome_later(call)
+        self._ask_for_outcome_later(call, was_cancelled)
 
-    def _abandon_part(self, part: MergePart) -> None:
-        """Abandon one request that is merged, or waiting to be merged. The other requests are not affected."""
-        reply = _result_of(part.future)
-        if reply is not None and isinstance(part.operation, Receive):
-            self.release_messages(part.operation, reply.outcome)
-        elif (merged := part.merged) is not None and merged.abandon_one():
-            self._abandon(self._calls[merged.seq])
+    def _leave_merge_queue(self, call: _Call) -> None:
+        key, call.merge_key = call.merge_key, None
+        if key is not None and self._merging.on_finished(key):
+            self._schedule_flush()
 
     def _finish(self, call: _Call) -> None:
         self._calls.pop(call.seq, None)
+        self._leave_merge_queue(call)
         while self._answered_below <= self._seq and self._answered_below not in self._calls:
             self._answered_below += 1
 
@@ -331,7 +315,10 @@ class ShardClient(ControlClient):
     def _fail_all(self, detail: str) -> None:
         for call in list(self._calls.values()):
             self._fail(call, detail)
-        self._merging.fail(detail)
+        unsent = self._merging.waiting
+        self._merging.clear()
+        for request in unsent:
+            self._fail_request(request, detail)
 
     # --- sending ------------------------------------------------------------------------------------------------------
 
@@ -346,8 +333,8 @@ class ShardClient(ControlClient):
         leader = self.links.leader
         if leader is None:
             return
-        for merged in self._merging.take():
-            merged.seq = self._begin(merged.operation, merged.block, merged).seq
+        for requests in self._merging.take():
+            self._begin(requests, *merge(requests))
         connection = leader.connection
         parts: list[bytes] = []
         size = 0
@@ -415,19 +402,35 @@ class ShardClient(ControlClient):
     def _complete(self, call: _Call, reply: Reply) -> None:
         """Pass a reply to the requests that are waiting for it."""
         outcome = reply.outcome
+        requests = call.requests
         self._finish(call)
-        if type(outcome) is Received and call.receive is not None:
-            self._merging.update_backlog(call.receive.queue, outcome)
-        elif type(inner := call.operation.inner) is Publish:
-            self.fan_outs.learn(inner, outcome)
-        if isinstance(call.future, Merged):
-            for receive, lost in call.future.complete(reply):
-                self.release_messages(receive, lost)
-        elif call.is_abandoned or call.future.done():
-            if call.releasable_receive is not None:
-                self.release_messages(call.releasable_receive, outcome)
-        else:
-            call.future.set_result(reply)
+        first = requests[0]
+        if type(outcome) is Received and type(first.inner) is Receive:
+            self._merging.update_backlog(first.inner.queue, outcome)
+        elif type(first.inner) is Publish:
+            self._merging.fan_outs.learn(cast(Publish, call.operation.inner), outcome)
+        for request, own in zip(requests, split(requests, reply) if first.merge_key else (reply,), strict=False):
+            if own is None:
+                if request.waiter is not None:
+                    request.merge_key = None
+                    self._begin([request], request.operation, request.block)
+                    self._schedule_flush()
+            elif (waiter := self._end(request)) is None:
+                self._release_lost(request, own)
+            else:
+                try:
+                    waiter.set_result(own)
+                except asyncio.InvalidStateError:  # the future was cancelled, and its task has not run yet
+                    self._release_lost(request, own)
+
+    def _release_lost(self, request: Request, reply: Reply) -> None:
+        """Release the messages of a reply that no caller reads.
+
+        The messages of a receive with an idempotency key are not released. The caller may retry with the same key,
+        possibly on another node, and the retry must return the same lease.
+        """
+        if type(request.operation) is Receive:
+            self.release_messages(request.operation, reply.outcome)
 
     def release_messages(self, receive: Receive, outcome: Outcome) -> None:
         """Release messages that did not reach their consumer.
@@ -451,14 +454,3 @@ class ShardClient(ControlClient):
         task = asyncio.create_task(send_until_answered())
         self._release_tasks.add(task)
         task.add_done_callback(self._release_tasks.discard)
-
-
-def _longest_wait_ms(operation: Operation) -> int:
-    """Return how long an operation may wait. If the queue's default applies, assume the longest allowed wait."""
-    wait_ms = wait_ms_of(operation)
-    return wait_ms if wait_ms >= 0 else WAIT_MS_MAX
-
-
-def _result_of[R](future: asyncio.Future[R]) -> R | None:
-    """Return the future's result if it has one, otherwise None."""
-    return future.result() if future.done() and not future.cancelled() and future.exception() is None else None

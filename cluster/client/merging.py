@@ -2,36 +2,39 @@
 
 An operation costs the leader and every replica about the same for one message as for a hundred. Sends, publishes,
 acks and single-message receives therefore wait in a merge queue while `IN_FLIGHT_MAX` operations from it are in flight,
-and are then sent together. A request that finds fewer in flight is sent immediately.
+and are then sent together. Those that find fewer in flight are sent at the end of their event-loop iteration.
 
-    sends      share one block; each request keeps its options and keys, and its message ids follow the previous one's
+    sends      share one block; each request keeps its options and its idempotency key, and gets the next message ids
     publishes  are merged like sends, as far as the topic's fan-out allows (`cluster.client.fan_outs`)
-    acks       concatenate their claims; the outcome counts the stale messages of each claim
+    acks       join their claims; the outcome counts the stale messages of each claim
     receives   are merged only while there is a backlog; each keeps its own token, so receipts cannot be guessed
 
 A merged operation has one id and takes effect once, however often it is resent. It never long-polls at the leader, so a
 merge queue always makes progress. A receive that gets no message is resubmitted alone. If the merged operation is
 refused, all its requests are resubmitted alone: nothing has changed, and a single request may have caused the refusal.
-A `Keyed` operation is never merged, nor is a receive with options.
+An ack or a receive is not merged if it has an idempotency key or options.
 """
 
 import asyncio
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections import Counter, defaultdict, deque
+from collections.abc import Iterable, Iterator
 from itertools import accumulate, islice, repeat
-from typing import Literal, TypeIs
+from operator import attrgetter
+from typing import Any, Protocol
+
+import msgspec
 
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.fan_outs import FanOuts
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import join, join_blocks, messages_between, split_block
-from trimaran.storage.limits import QUEUES_MAX
-from trimaran.storage.operations.entry import Operation, Outcome
+from trimaran.storage.limits import CHUNK_MESSAGES_MAX, QUEUES_MAX
+from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.publish import Publish, Published, combine
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.send import Send, SendKey, Sent, shifted_keys
-from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Settled, spans_of
+from trimaran.storage.operations.send import Send, SendKey, Sent
+from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Settled
 from trimaran.storage.options import Run, append_runs
 
 MERGED_MESSAGES_MAX = 256
@@ -45,162 +48,121 @@ REQUEST_BYTES_MAX = 64 * 1024
 IN_FLIGHT_MAX = 8
 """Operations in flight per merge queue. With only a few, requests miss the leader's next entry, which costs a sync."""
 NO_BLOCK = memoryview(b"")
-Mergeable = Send | Publish | Ack | Receive
+MergeKey = tuple[object, ...]
+"""The name of a merge queue. Requests with the same one can be merged."""
+_POSITION = attrgetter("token", "message_id")
 
 
-class MergePart:
-    """One request's operation, and the future for its reply. A result of None means that it must be resubmitted
-    alone.
-    """
+class Waiter(Protocol):
+    """Gets the end of a request. An `asyncio.Future` is one. Other waiters must neither wait nor raise an exception."""
 
-    __slots__ = ("block", "future", "merged", "messages", "messages_max", "operation", "was_sent")
+    def set_result(self, reply: Reply[Any], /) -> None:
+        """Take the reply."""
 
-    def __init__(self, operation: Mergeable, block: bytes, future: asyncio.Future[Reply | None]) -> None:
-        self.operation = operation
-        self.block = block
-        self.future = future
-        self.messages = _messages_in(operation)
-        self.messages_max = MERGED_MESSAGES_MAX
-        """The most messages of a merged operation that carries this request."""
-        self.was_sent = False
-        self.merged: Merged | None = None
-        """The merged operation that carries this request, for as long as any request is waiting for it."""
-
-    def expire(self, detail: str) -> None:
-        """Fail the request, with an unknown outcome if it has been sent."""
-        self.fail("unknown" if self.was_sent else "not_done", detail)
-
-    def fail(self, outcome: Literal["not_done", "unknown"], detail: str) -> None:
-        """Fail the request with a `ClusterError` that has this outcome."""
-        if not self.future.done():
-            self.future.set_exception(ClusterError(outcome, detail))
+    def set_exception(self, error: ClusterError, /) -> None:
+        """Take the failure."""
 
 
-class Merged:
-    """One operation that carries the requests in `parts`."""
+class Request(msgspec.Struct, eq=False):
+    """One caller's operation, from its submission to its reply."""
 
-    __slots__ = ("_left", "_merge_queue", "block", "operation", "parts", "seq")
-
-    def __init__(self, merge_queue: MergeQueue, parts: list[MergePart]) -> None:
-        self._merge_queue = merge_queue
-        self.parts = parts
-        self._left = len(parts)
-        """Number of requests that are still waiting; 0 once the reply has arrived or all have been abandoned."""
-        self.operation, self.block = _merge(parts)
-        self.seq = 0
-        for part in parts:
-            part.merged = self
-            part.was_sent = True
-
-    def abandon_one(self) -> bool:
-        """Record that one request was abandoned. Return whether it was the last one waiting."""
-        if self._left == 1:
-            self._end()
-            return True
-        self._left = max(self._left - 1, 0)
-        return False
-
-    def _end(self) -> None:
-        """Detach the requests, and free this operation's slot in the merge queue."""
-        if self._left:
-            self._left = 0
-            for part in self.parts:
-                part.merged = None  # a reference cycle would keep the reply and its whole frame in memory
-            self._merge_queue.on_completed()
-
-    def complete(self, reply: Reply) -> list[tuple[Receive, Outcome]]:
-        """Give each request its share of the reply. Return the receives that got messages but were abandoned."""
-        self._end()
-        replies: Iterable[Reply | None]
-        if type(reply.outcome) is Received:
-            replies = _split_received(self.parts, reply.outcome, reply.block)
-        elif len(self.parts) == 1:
-            replies = (reply,)
-        elif type(reply.outcome) is Refused:
-            replies = [None] * len(self.parts)
-        else:
-            replies = [Reply(outcome, NO_BLOCK) for outcome in _split(self.parts, reply.outcome)]
-        lost: list[tuple[Receive, Outcome]] = []
-        for part, own in zip(self.parts, replies, strict=True):
-            if not part.future.done():
-                part.future.set_result(own)
-            elif own is not None and isinstance(part.operation, Receive):
-                lost.append((part.operation, own.outcome))
-        return lost
-
-    def fail(self, outcome: Literal["not_done", "unknown"], detail: str) -> None:
-        """Fail all requests that are still waiting."""
-        self._end()
-        for part in self.parts:
-            part.fail(outcome, detail)
-
-
-class MergeQueue:
-    """A FIFO queue of requests of one kind to one message queue."""
-
-    __slots__ = ("_update", "in_flight", "name", "waiting")
-
-    def __init__(self, name: tuple[object, ...], on_change: Callable[[MergeQueue], None]) -> None:
-        """`on_change` is called when an operation has finished, so that more can be sent or this object discarded."""
-        self.name = name
-        self._update = on_change
-        self.waiting: deque[MergePart] = deque()
-        self.in_flight = 0
-
-    def on_completed(self) -> None:
-        """Record that one of the operations is no longer in flight."""
-        self.in_flight -= 1
-        self._update(self)
-
-    def take(self) -> Iterator[Merged]:
-        """Merge and yield the waiting requests that may be sent now."""
-        while self.waiting and self.in_flight < IN_FLIGHT_MAX:
-            parts = list[MergePart]()
-            messages = 0
-            messages_max = MERGED_MESSAGES_MAX
-            size = 0
-            spans = set[int]()
-            while self.waiting:
-                part = self.waiting[0]
-                messages = messages + part.messages
-                size = size + len(part.block)
-                if type(part.operation) is Ack:
-                    spans |= spans_of(part.operation.claims)
-                elif type(part.operation) is Publish:
-                    messages_max = min(messages_max, part.messages_max)
-                if parts and (messages > messages_max or size > MERGED_BYTES_MAX or len(spans) > SPANS_MAX):
-                    break
-                self.waiting.popleft()
-                if not part.future.done():  # skip requests that were abandoned before being sent
-                    parts.append(part)
-            if parts:
-                self.in_flight += 1
-                yield Merged(self, parts)
+    operation: Operation
+    block: bytes
+    waiter: Waiter | None
+    """None once the request has ended, or was cancelled."""
+    shard: int
+    inner: Any = None
+    """The operation without its idempotency key."""
+    messages: int = 0
+    merge_key: MergeKey | None = None
+    """None if the request runs alone."""
+    seq: int = 0
+    """The id of the operation that carries it; 0 while it is in a merge queue."""
+    deadline: dict[Request, None] | None = None
+    """Its bucket in `Deadlines`."""
+    is_in_wait: bool = False
+    """Whether its timeout has passed, and its deadline is now the end of its long poll."""
 
 
 class Merging:
-    """The merge queues of one gateway."""
+    """The merge queues of one gateway for one shard."""
 
-    def __init__(self, wake: Callable[[], None]) -> None:
-        """`wake` is called when `take` has operations to yield."""
-        self._wake = wake
-        self._merge_queues: dict[tuple[object, ...], MergeQueue] = {}
-        self._due: dict[MergeQueue, None] = {}
+    def __init__(self) -> None:
+        self._waiting = defaultdict[MergeKey, deque[Request]](deque)
+        self._in_flight: dict[MergeKey, int] = {}
         self._backlogs: set[str] = set()
         """Queues that still had ready messages after the latest receive."""
         self.fan_outs = FanOuts()
 
-    def can_merge(self, operation: Operation, block: bytes) -> TypeIs[Mergeable]:
-        """Whether an operation may be merged with others."""
-        if type(operation) is Send:
-            return operation.count <= REQUEST_MESSAGES_MAX and len(block) <= REQUEST_BYTES_MAX
-        if type(operation) is Receive:
-            is_plain = operation.messages_max == 1 and not (operation.consumer or operation.filter or operation.others)
-            return is_plain and operation.queue in self._backlogs
-        if type(operation) is Publish:
-            is_small = operation.count <= REQUEST_MESSAGES_MAX and len(block) <= REQUEST_BYTES_MAX
-            return is_small and operation.count <= self.fan_outs.messages_max(operation)
-        return type(operation) is Ack and not operation.notes and 0 < len(operation.claims) <= REQUEST_MESSAGES_MAX
+    def add(self, request: Request) -> bool:
+        """Append a request to its merge queue. Return False instead if it must run alone."""
+        operation: Any = request.operation
+        inner = request.inner = operation.operation if type(operation) is Keyed else operation
+        key: MergeKey
+        if type(inner) is Send and not inner.keys:
+            messages = inner.count
+            key = Send, inner.queue, not inner.counted, inner.dedup_window_ms, inner.sender
+        elif type(inner) is Publish and not inner.keys and inner.count <= self.fan_outs.messages_max(inner):
+            messages = inner.count
+            key = Publish, inner.shared_values
+        elif type(operation) is Ack and not operation.notes:
+            messages = len(operation.claims)
+            key = Ack, operation.queue, operation.late
+        elif type(operation) is Receive and operation.messages_max == 1 and operation.queue in self._backlogs:
+            messages = 0 if operation.consumer or operation.filter or operation.others else 1
+            key = Receive, operation.queue, operation.lease_ms
+        else:
+            return False
+        if not 0 < messages <= REQUEST_MESSAGES_MAX or len(request.block) > REQUEST_BYTES_MAX:
+            return False
+        request.messages = messages
+        request.merge_key = key
+        self._waiting[key].append(request)
+        return True
+
+    def take(self) -> list[list[Request]]:
+        """Remove the requests that may be sent now, and return those of each operation."""
+        taken = []
+        for key, waiting in list(self._waiting.items()):
+            while waiting and (in_flight := self._in_flight.get(key, 0)) < IN_FLIGHT_MAX:
+                if requests := self._take_next(waiting):
+                    self._in_flight[key] = in_flight + 1
+                    taken.append(requests)
+            if not waiting:
+                del self._waiting[key]
+        return taken
+
+    def _take_next(self, waiting: deque[Request]) -> list[Request]:
+        requests: list[Request] = []
+        messages = 0
+        messages_max = MERGED_MESSAGES_MAX
+        size = 0
+        spans = set[int]()
+        while waiting:
+            request = waiting[0]
+            waiter = request.waiter
+            if waiter is not None and not (isinstance(waiter, asyncio.Future) and waiter.cancelled()):
+                inner = request.inner
+                if type(inner) is Ack:
+                    for claim in inner.claims:
+                        messages += claim.count
+                        spans.add(claim.message_id // CHUNK_MESSAGES_MAX)
+                else:
+                    messages += request.messages
+                    size += len(request.block)
+                    if type(inner) is Publish:
+                        messages_max = min(messages_max, self.fan_outs.messages_max(inner))
+                if requests and (messages > messages_max or size > MERGED_BYTES_MAX or len(spans) > SPANS_MAX):
+                    break
+                requests.append(request)
+            waiting.popleft()
+        return requests
+
+    def on_finished(self, key: MergeKey) -> bool:
+        """Record that an operation is no longer in flight. Return whether requests have waited for that."""
+        if in_flight := self._in_flight.pop(key) - 1:
+            self._in_flight[key] = in_flight
+        return key in self._waiting
 
     def update_backlog(self, queue: str, received: Received) -> None:
         """Record whether a queue has a backlog, from the outcome of a receive."""
@@ -213,148 +175,117 @@ class Merging:
             self._backlogs.discard(queue)
 
     @property
-    def waiting(self) -> int:
-        """Number of requests that have not been sent yet."""
-        return sum(len(merge_queue.waiting) for merge_queue in self._merge_queues.values())
+    def waiting(self) -> list[Request]:
+        """The requests that have not been sent yet."""
+        return [request for waiting in self._waiting.values() for request in waiting if request.waiter is not None]
 
-    def add(self, operation: Mergeable, block: bytes) -> MergePart:
-        """Append a request to its merge queue."""
-        part = MergePart(operation, block, asyncio.get_running_loop().create_future())
-        if type(operation) is Publish:
-            part.messages_max = self.fan_outs.messages_max(operation)
-        name = _merge_key(operation)
-        merge_queue = self._merge_queues.get(name)
-        if merge_queue is None:
-            merge_queue = self._merge_queues[name] = MergeQueue(name, self._update)
-        merge_queue.waiting.append(part)
-        self._update(merge_queue)
-        return part
-
-    def take(self) -> Iterator[Merged]:
-        """Yield the merged operations that may be sent now."""
-        merge_queues, self._due = self._due, {}
-        for merge_queue in merge_queues:
-            yield from merge_queue.take()
-            self._update(merge_queue)
-
-    def fail(self, detail: str) -> None:
-        """Fail all unsent requests as not done."""
-        for merge_queue in list(self._merge_queues.values()):
-            for part in merge_queue.waiting:
-                part.fail("not_done", detail)
-            merge_queue.waiting.clear()
-            self._update(merge_queue)
-
-    def _update(self, merge_queue: MergeQueue) -> None:
-        """Schedule a merge queue that can send more, or discard an idle one, since clients can name any number of
-        queues.
-        """
-        if merge_queue.waiting:
-            if merge_queue.in_flight < IN_FLIGHT_MAX:
-                self._due[merge_queue] = None
-                self._wake()
-        elif not merge_queue.in_flight and self._merge_queues.get(merge_queue.name) is merge_queue:
-            del self._merge_queues[merge_queue.name]
+    def clear(self) -> None:
+        """Forget the requests that have not been sent yet."""
+        self._waiting.clear()
 
 
 # --- merging and splitting each kind of operation ---------------------------------------------------------------------
 
 
-def _merge_key(operation: Mergeable) -> tuple[object, ...]:
-    """Return the key of an operation's merge queue. Operations with the same key can be merged."""
-    if type(operation) is Send:
-        return (Send, operation.queue, bool(operation.counted), operation.dedup_window_ms, operation.sender)
-    if type(operation) is Receive:
-        return (Receive, operation.queue, operation.lease_ms)
-    if type(operation) is Publish:
-        return (Publish, operation.shared_values)
-    assert type(operation) is Ack
-    return (Ack, operation.queue, operation.late)
-
-
-def _messages_in(operation: Mergeable) -> int:
-    if type(operation) is Send:
-        return operation.count
-    if type(operation) is Receive:
-        return operation.messages_max
-    if type(operation) is Publish:
-        return operation.count
-    assert type(operation) is Ack
-    return sum([claim.count for claim in operation.claims])
-
-
-def _claims(part: MergePart) -> list[Claim]:
-    assert isinstance(part.operation, Ack)
-    return part.operation.claims
-
-
-def _merge(parts: list[MergePart]) -> tuple[Mergeable, bytes]:
-    """Combine the parts into one operation and its block. A merged receive never waits for messages."""
-    first = parts[0].operation
-    if isinstance(first, Receive):
-        tokens = [part.operation.token for part in parts if isinstance(part.operation, Receive)]
-        return Receive(first.queue, len(parts), first.lease_ms, tokens[0], others=tokens[1:]), b""
-    if len(parts) == 1:
-        return first, parts[0].block
-    if isinstance(first, Ack):
-        return Ack(first.queue, [*_claims(part) for part in parts], first.late), b""
-    if isinstance(first, Publish):
-        publish = combine([part.operation for part in parts if type(part.operation) is Publish])
-        return publish, _join_forms(parts) if first.enveloped else _join(parts)
-    runs: list[Run] = []
-    counted: list[int] = []
+def merge(requests: list[Request]) -> tuple[Operation, bytes]:
+    """Combine the requests into one operation and its block. A merged receive never waits for messages."""
+    first = requests[0].inner
+    if type(first) is Receive:
+        others = [request.inner.token for request in requests[1:]]
+        return Receive(first.queue, len(requests), first.lease_ms, first.token, others=others), b""
+    if len(requests) == 1:
+        return requests[0].operation, requests[0].block
+    if type(first) is Ack:
+        return Ack(first.queue, _joined_claims(requests), first.late), b""
     keys: list[SendKey] = []
     count = 0
-    for part in parts:
-        send = part.operation
-        assert type(send) is Send
-        append_runs(runs, count, send.runs, send.count)
+    for request in requests:
+        if type(keyed := request.operation) is Keyed:
+            keys.append(SendKey(count, request.messages, keyed.key, keyed.fingerprint, keyed.owner))
+        count += request.messages
+    if type(first) is Publish:
+        publish = combine([request.inner for request in requests], keys)
+        return publish, _join_forms(requests) if first.enveloped else _join(requests)
+    runs: list[Run] = []
+    counted: list[int] = []
+    count = 0
+    for request in requests:
+        send = request.inner
+        if runs or send.runs:
+            append_runs(runs, count, send.runs, send.count)
         counted += send.counted
-        keys += shifted_keys(send.keys, count)
         count += send.count
-    return Send(first.queue, count, runs, counted, first.dedup_window_ms, keys, first.sender), _join(parts)
+    return Send(first.queue, count, runs, counted, first.dedup_window_ms, keys, first.sender), _join(requests)
 
 
-def _join(parts: list[MergePart]) -> bytes:
-    return join_blocks([(part.messages, part.block) for part in parts])
+def _join(requests: list[Request]) -> bytes:
+    return join_blocks([(request.messages, request.block) for request in requests])
 
 
-def _join_forms(parts: list[MergePart]) -> bytes:
+def _join_forms(requests: list[Request]) -> bytes:
     """Join the blocks of enveloped publishes: all raw messages, and then all enveloped ones."""
-    forms = [list(messages_between(part.block, 2 * part.messages, 0, 2 * part.messages)) for part in parts]
+    forms = [list(messages_between(each.block, 2 * each.messages, 0, 2 * each.messages)) for each in requests]
     raw = [*both[: len(both) // 2] for both in forms]
     return join(raw + [*both[len(both) // 2 :] for both in forms])
 
 
-def _split(parts: list[MergePart], outcome: Outcome) -> Iterable[Outcome]:
-    """Split the outcome of merged sends, publishes or acks into one outcome per request."""
-    if isinstance(outcome, Sent | Published):
-        counts = [part.messages for part in parts]
-        return outcome.parts(zip(accumulate(counts, initial=0), counts, strict=False))
-    assert type(outcome) is Settled
-    return _split_settled(parts, outcome) if outcome.stale else repeat(outcome, len(parts))
+def _joined_claims(requests: list[Request]) -> list[Claim]:
+    """Return the claims of acks, with consecutive messages of one lease in one claim, which costs a replica less."""
+    joined: list[Claim] = []
+    token = 0
+    end = -1
+    for claim in sorted([*request.inner.claims for request in requests], key=_POSITION):
+        if claim.message_id == end and claim.token == token:
+            joined[-1] = Claim(token, joined[-1].message_id, joined[-1].count + claim.count)
+        else:
+            joined.append(claim)
+        token = claim.token
+        end = claim.message_id + claim.count
+    return joined
 
 
-def _split_settled(parts: list[MergePart], settled: Settled) -> Iterator[Settled]:
-    stale = iter(settled.stale)
-    stale_per_claim = iter(settled.stale_per_claim)
-    for part in parts:
-        counts = list(islice(stale_per_claim, len(_claims(part))))
-        yield Settled(list(islice(stale, sum(counts))), counts if len(counts) > 1 and any(counts) else [])
+def split(requests: list[Request], reply: Reply[Any]) -> Iterable[Reply[Any] | None]:
+    """Return each request's share of the reply to `merge(requests)`, or None if it must be resubmitted alone."""
+    outcome = reply.outcome
+    if len(requests) == 1:
+        return (None if type(outcome) is Received and not outcome.deliveries else reply,)
+    if type(outcome) is Received:
+        return _split_received(requests, outcome, reply.block)
+    if type(outcome) is Refused:
+        return repeat(None)
+    if type(outcome) is Settled:
+        return _split_settled(requests, outcome) if outcome.stale else repeat(reply)
+    assert isinstance(outcome, Sent | Published)
+    counts = [request.messages for request in requests]
+    shares = outcome.parts(zip(accumulate(counts, initial=0), counts, strict=False))
+    return map(tuple.__new__, repeat(Reply), zip(shares, repeat(NO_BLOCK)))  # `Reply` itself is a Python call
 
 
-def _split_received(parts: list[MergePart], received: Received, block: memoryview) -> Iterator[Reply | None]:
-    """Yield the reply for each receive, or None if it got no message."""
+def _split_settled(requests: list[Request], settled: Settled) -> Iterator[Reply[Any]]:
+    """If several requests claim the same message under one lease, it is stale for all but one of them."""
+    claims = _joined_claims(requests)
+    ids = iter(settled.stale)
+    stale = Counter[tuple[int, int]]()
+    for claim, count in zip(claims, settled.stale_per_claim or [len(settled.stale)], strict=True):
+        stale.update(zip(repeat(claim.token), islice(ids, count)))
+    shares = []
+    for request in reversed(requests):
+        own: list[list[int]] = []
+        for claim in request.inner.claims:
+            own.append([at for at in range(claim.message_id, claim.message_id + claim.count) if stale[claim.token, at]])
+            stale.subtract(zip(repeat(claim.token), own[-1]))
+        counts = list(map(len, own)) if len(own) > 1 and any(own) else []
+        shares.append(Reply(Settled([*each for each in own], counts), NO_BLOCK))
+    return reversed(shares)
+
+
+def _split_received(requests: list[Request], received: Received, block: memoryview) -> list[Reply[Any] | None]:
     tokens = received.tokens or [received.token] * len(received.deliveries)
     # `block` holds the message bodies. It is empty in the reply to `OUTCOME_PROBE`, because that reply lists the
     # deliveries without their bodies.
     blocks = split_block(block, len(tokens)) if block else [b""] * len(tokens)
-    found = dict(zip(tokens, zip(received.deliveries, blocks, strict=True), strict=True))
-    for part in parts:
-        assert isinstance(part.operation, Receive)
-        token = part.operation.token
-        if token not in found:
-            yield None
-            continue
-        delivery, own = found[token]
-        yield Reply(Received(token, received.until_ms, [delivery], backlog=received.backlog), memoryview(own))
+    found = {
+        token: Reply(Received(token, received.until_ms, [delivery], backlog=received.backlog), memoryview(own))
+        for token, delivery, own in zip(tokens, received.deliveries, blocks, strict=True)
+    }
+    return [found.get(request.inner.token) for request in requests]

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import CONNECTING_S
-from trimaran.cluster.client.merging import NO_BLOCK
+from trimaran.cluster.client.merging import NO_BLOCK, Request, Waiter
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.shards.data_shard import DataShardClient
 from trimaran.cluster.client.shards.gathering import Gathering, RefusedError, all_of
@@ -268,6 +268,17 @@ class ShardRouter:
         if type(reply.outcome) is Refused and reply.outcome.code == MOVED:
             return await self._reroute(operation, block, timeout_ms, began_s, version)
         return reply
+
+    def begin(self, operation: Operation, block: bytes, waiter: Waiter, timeout_ms: int) -> Request:
+        """Submit an operation on one name (`ShardClient.begin`). Unlike with `submit`, the reply may be `MOVED`."""
+        if not self.data_shards:
+            return self.shard_0.begin(operation, block, waiter, timeout_ms)
+        self.shard_0.raise_if_removed()
+        return self.client_for(operation.resource_names[0]).begin(operation, block, waiter, timeout_ms)
+
+    def cancel(self, request: Request) -> None:
+        """Give up a request that `begin` has returned. See `ShardClient.cancel`."""
+        self.client_of(request.shard).cancel(request)
 
     def release_messages(self, receive: Receive, outcome: Outcome) -> None:
         """Release messages that did not reach their consumer, in any shard. See `ShardClient.release_messages`."""

@@ -8,7 +8,7 @@ import msgspec
 from trimaran.storage.instants import Instant
 from trimaran.storage.limits import DEDUP_BYTES_MAX, fits
 from trimaran.storage.operations.command import Command
-from trimaran.storage.operations.send import KEYS_PER_COST, SendKey, are_valid_keys, shifted_keys
+from trimaran.storage.operations.send import KEYS_PER_COST, SendKey, are_valid_keys
 from trimaran.storage.operations.traits import QueueLayout, Scope, send_traits
 from trimaran.storage.options import Run, append_runs
 from trimaran.storage.records import Original, Placed, Routed
@@ -86,21 +86,16 @@ class Publish(Command["Published"], frozen=True, tag=19):
         return all(run.is_valid for run in self.runs) and all(fits(each, DEDUP_BYTES_MAX) for each in self.external_ids)
 
 
-def combine(publishes: Sequence[Publish]) -> Publish:
+def combine(publishes: Sequence[Publish], keys: list[SendKey]) -> Publish:
     """Return one publish with the messages of several that have the same `shared_values`, in order."""
-    if len(publishes) == 1:
-        return publishes[0]
     routing_keys: list[str] = []
     runs: list[Run] = []
     external_ids: list[str] = []
-    keys: list[SendKey] = []
     count = 0
     for each in publishes:
         routing_keys += each.routing_keys or [""] * each.count
         append_runs(runs, count, each.runs, each.count)
         external_ids += each.external_ids
-        if each.keys:
-            keys += shifted_keys(each.keys, count)
         count += each.count
     return msgspec.structs.replace(
         publishes[0],

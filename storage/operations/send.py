@@ -40,11 +40,6 @@ def are_valid_keys(keys: list[SendKey], count: int) -> bool:
     return end <= count
 
 
-def shifted_keys(keys: list[SendKey], by: int) -> list[SendKey]:
-    """Return the keys of an operation whose messages follow `by` others."""
-    return [SendKey(by + each.first, each.count, each.key, each.fingerprint, each.owner) for each in keys]
-
-
 def _cost_of_send(send: Send, layout: QueueLayout) -> int:
     of_keys = len(send.keys) // KEYS_PER_COST
     if send.count > 1 and layout.has_per_message_cost(send.queue):

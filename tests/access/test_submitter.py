@@ -26,7 +26,7 @@ from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.queues import ListQueues
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import IDEMPOTENCY_MISMATCH, IDEMPOTENCY_WINDOW_FULL, Refused
-from trimaran.storage.operations.send import Send, SendKey
+from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.topics import PutTopic
 from trimaran.storage.records import Quota
 from trimaran.storage.rights import Need, Right
@@ -106,14 +106,22 @@ async def test_idempotency_key_gives_a_receive_the_same_lease_token_in_every_rel
     assert [each.inner.token for each in node.asked] == [8886572637087715857, 8180089423580960821, 72486311431649219]
 
 
-def test_idempotency_keys_join_a_combined_send_unless_keys_of_format_2_may_exist(node):
-    def combined(has_old_keys):
+def test_part_gets_its_idempotency_key_unless_keys_of_format_2_may_exist(node):
+    def begun(has_old_keys):
         node.has_old_idempotency_keys = has_old_keys
-        return submitter(node, TEMPORARY).with_keys(SEND, places, [idempotency_key()] * 2)
+        return submitter(node, TEMPORARY).begin(module.Part("q", SEND, b"", idempotency_key()), None)
 
-    places = [(0, 1), (1, 2)]
-    assert combined(False).keys == [SendKey(*each, PRINCIPAL, b"new", ADMIN) for each in places]
-    assert combined(True) is None
+    node.begin, node.cache.uses.note = lambda operation, *_: operation, len
+    assert begun(False) == Keyed(PRINCIPAL, b"new", replace(SEND, sender=ADMIN), ADMIN)
+    assert begun(True) is None
+
+
+def test_submitter_remembers_a_right_only_for_its_operation_and_name(node):
+    producer = submitter(node, key_with("producer:q"))
+    for forbidden in (Send("other", 1), RECEIVE) * 2:
+        producer.authorize(SEND)
+        with pytest.raises(Problem, match="role"):
+            producer.authorize(forbidden)
 
 
 async def test_idempotency_key_of_format_2_is_considered_only_while_such_keys_exist(node, monkeypatch):

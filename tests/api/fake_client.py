@@ -16,10 +16,10 @@ from trimaran.api.http.memory_budget import MemoryBudget
 from trimaran.api.http.server import GuardedServer
 from trimaran.api.http.settings import HttpSettings
 from trimaran.cluster.audit import AuditLog, ChangeRecord
-from trimaran.cluster.client.client import ShardClient
+from trimaran.cluster.client.client import ShardClient, _Call
 from trimaran.cluster.client.control import ShardDigest
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.merging import Merging
+from trimaran.cluster.client.merging import Merging, Request, Waiter, merge
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.problems import Finding
@@ -37,7 +37,7 @@ from trimaran.storage.filters.indexer import Indexer
 from trimaran.storage.levels import read_level
 from trimaran.storage.lookup import find_queue, read_key_record
 from trimaran.storage.machine import apply
-from trimaran.storage.operations.entry import Keyed, Operation, Outcome, Query, encode_entry, encode_item
+from trimaran.storage.operations.entry import Keyed, Operation, Outcome, Query, block_of, encode_entry, encode_item
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
@@ -51,6 +51,42 @@ from trimaran.storage.queries.summary import dead_lettered_count, queue_count
 from trimaran.storage.records.key_record import KeyRecord
 
 START_MS = 1_700_000_000_000
+
+
+class Relay(ShardClient):
+    """A real client of a shard, with its merge queues, whose leader is the method `submit` of a fake one."""
+
+    def __init__(self, fake: FakeClient) -> None:
+        super().__init__("n1", "")
+        self._fake, self._merging = fake, fake._merging
+        self._sending: dict[int, asyncio.Task[None]] = {}
+
+    def _raise_if_unavailable(self) -> None:
+        pass
+
+    def _flush(self) -> None:
+        self._flushing = False
+        for requests in self._merging.take():
+            self._begin(requests, *merge(requests))
+        calls, self._unsent = self._unsent, []
+        self._sending |= {call.seq: asyncio.create_task(self._send(call)) for call in calls if call.seq in self._calls}
+
+    async def _send(self, call: _Call) -> None:
+        try:
+            reply = await self._fake.submit(call.operation, bytes(block_of(call.item)), timeout_ms=10_000)
+        except Exception as error:
+            del self._sending[call.seq]
+            self._finish(call)
+            for waiter in filter(None, map(self._end, call.requests)):
+                waiter.set_exception(error)
+        else:
+            del self._sending[call.seq]
+            self._complete(call, reply)
+
+    def _finish(self, call: _Call) -> None:
+        if (task := self._sending.pop(call.seq, None)) is not None:
+            task.cancel()
+        super()._finish(call)
 
 
 class FakeClient(ShardRouter, ShardClient):
@@ -81,7 +117,8 @@ class FakeClient(ShardRouter, ShardClient):
         self.key_uses = KeyUsage(None)
         self._calls = {}
         self._release_tasks = set()
-        self._merging = Merging(lambda: None)
+        self._merging = Merging()
+        self._relay = Relay(self)
         self.waiting, self.cancelled = asyncio.Event(), asyncio.Event()
         self._polls_time_out = False
         self._sent = asyncio.Condition()
@@ -110,6 +147,12 @@ class FakeClient(ShardRouter, ShardClient):
     def submit_to(self, shard: int, operation: Operation, block: bytes = b"", *, timeout_ms: int):
         return self.submit(operation, block, timeout_ms=timeout_ms)
 
+    def begin(self, operation: Operation, block: bytes, waiter: Waiter, timeout_ms: int) -> Request:
+        return self._relay.begin(operation, block, waiter, timeout_ms)
+
+    def cancel(self, request: Request) -> None:
+        self._relay.cancel(request)
+
     async def submit(self, operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
         self.asked.append(operation)
         if self.fails_with is not None:
@@ -122,8 +165,8 @@ class FakeClient(ShardRouter, ShardClient):
         receive = operation.operation if isinstance(operation, Keyed) else operation
         if not isinstance(receive, Receive):
             reply = self._apply(operation, block)
-            if type(receive) is Publish:
-                self.fan_outs.learn(receive, reply.outcome)
+            if type(receive) is Publish and not receive.is_combined:  # the relay learns from the others
+                self._merging.fan_outs.learn(receive, reply.outcome)
             async with self._sent:
                 self._sent.notify_all()
             return reply

@@ -36,7 +36,7 @@ from tests.api.wires import (
 )
 from trimaran.api.access import key_cache
 from trimaran.api.access.request_rates import Throttle
-from trimaran.api.gateway import batcher
+from trimaran.api.gateway import taskless
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.http.meter import ABANDONED
 from trimaran.storage.operations.access_keys import RevokeAccessKey
@@ -296,7 +296,7 @@ async def test_hot_batch_takes_the_next_request_of_a_connection_while_it_respond
 
 async def test_hot_batch_ends_with_its_time_slice(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     checks = itertools.count(1)
-    monkeypatch.setattr(batcher, "time_slice", SimpleNamespace(is_used_up=lambda: next(checks) % 3 == 0))
+    monkeypatch.setattr(taskless, "time_slice", SimpleNamespace(is_used_up=lambda: next(checks) % 3 == 0))
     wires = await together(node, [sending({"body": letter}) for letter in "abcde"])
     assert operation_sizes(node) == [2, 2, 1]
     assert await confirmed_bodies(node, wires) == [[letter] for letter in "abcde"]

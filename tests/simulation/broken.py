@@ -73,6 +73,7 @@ from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.levels import LEVEL_MIN, read_level
 from trimaran.storage.limits import ID_END
 from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.settle import Extend
 from trimaran.storage.work.segments import isolate
 from trimaran.storage.work.sessions import OpenSession
@@ -283,9 +284,10 @@ class StallsIndexing(ObservedReplica):
 _abandon = ShardClient._abandon
 
 
-def _abandon_all_alike(client: ShardClient, call: Any) -> None:
-    call.is_keyed = False
-    _abandon(client, call)
+def _abandon_all_alike(client: ShardClient, call: Any, *, was_cancelled: bool) -> None:
+    if type(call.operation.inner) is Receive:
+        call.operation = call.requests[0].operation = call.operation.inner
+    _abandon(client, call, was_cancelled=was_cancelled)
 
 
 # --- levels -----------------------------------------------------------------------------------------------------------

@@ -54,7 +54,7 @@ from tests.storage.model.filter_indexes import FILTER_INDEXES_MAX, WINDOW_MS
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import NO_QUORUM_S
-from trimaran.cluster.client.merging import Merged
+from trimaran.cluster.client.merging import Request, Waiter
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.metrics import LAG_PROBE_S
 from trimaran.cluster.network import leader_probe
@@ -156,17 +156,19 @@ class RecordingClient(ShardClient):
     def __init__(self, node: str, own: str, oracle: Oracle) -> None:
         super().__init__(node, own)
         self._oracle = oracle
-        self.seqs: dict[asyncio.Task[Any] | None, int] = {}
+        self._requests: dict[asyncio.Task[Any] | None, Request] = {}
 
-    def _begin(self, operation: Operation, block: bytes, answer: Any) -> Any:
-        call = super()._begin(operation, block, answer)
-        if not isinstance(answer, Merged):
-            self.seqs[asyncio.current_task()] = call.seq
-        return call
+    def begin(self, operation: Operation, block: bytes, waiter: Waiter, timeout_ms: int) -> Request:
+        request = self._requests[asyncio.current_task()] = super().begin(operation, block, waiter, timeout_ms)
+        return request
+
+    def pop_seq(self, task: asyncio.Task[Any] | None) -> int | None:
+        request = self._requests.pop(task, None)
+        return None if request is None or request.merge_key else request.seq
 
     def _complete(self, call: Any, reply: Reply) -> None:
-        if isinstance(call.future, Merged):
-            self._oracle.count("merged", len(call.future.parts) - 1)
+        if call.requests[0].merge_key:
+            self._oracle.count("merged", len(call.requests) - 1)
             self._oracle.answered(self._session, call.seq, call.operation, reply)
         super()._complete(call, reply)
 
@@ -694,14 +696,14 @@ class World:
             try:
                 reply = await client.submit(operation, block, timeout_ms=timeout_ms)
             except ClusterError as trouble:
-                seq = client.seqs.pop(task, None)
+                seq = client.pop_seq(task)
                 self.say(f"{name} gateway", f"{seq or 'merged'} is {trouble.outcome}: {trouble}")
                 if trouble.outcome == "not_done" and seq is not None:
                     self.oracle.denied(session, seq)
                 elif trouble.outcome == "not_done" and isinstance(operation, Send) and not operation.keys:
                     self.oracle.never_sent(operation, block)
                 raise
-            seq = client.seqs.pop(task, None)
+            seq = client.pop_seq(task)
             waited_s, kind = self.scheduler.now_s - asked_s, type(operation).__name__
             self.say(f"{name} gateway", f"answers {kind} {seq or 'merged'} after {waited_s:.4f} s: ", reply.outcome)
             if seq is not None:

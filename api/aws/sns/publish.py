@@ -31,9 +31,9 @@ from trimaran.api.aws.sns.topic_attributes import (
     signature_version,
 )
 from trimaran.api.aws.sqs.message_format import UNNUMBERED
-from trimaran.api.gateway.batcher import PublishPart
 from trimaran.api.gateway.context import GatewayContext
 from trimaran.api.gateway.message_ids import MessageIds
+from trimaran.api.gateway.submitter import Part
 from trimaran.api.gateway.tracing import to_system, trace_in
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations import refusals
@@ -62,9 +62,10 @@ class _Draft(msgspec.Struct, frozen=True):
     messages: dict[str, TopicMessage]
 
 
-class TopicPart(PublishPart, kw_only=True, gc=False):
-    """A request as a part of a batch, with the values that its response needs."""
+class TopicPart(Part, kw_only=True):
+    """A request, with the values that its response needs."""
 
+    operation: PublishAll
     key: IdempotencyKey | None
     request: Request
     message_ids: dict[str, str]
@@ -99,7 +100,7 @@ async def publish(call: Call, request: Request) -> shapes.Published | shapes.Pub
 
 
 def part_of(context: GatewayContext, location: Location, request: Request, invocation: Invocation) -> TopicPart | None:
-    """Return a request as a part of a batch, or None if it must run alone. Raises `AwsError`."""
+    """Return a request as a part, or None if it must read from the cluster first. Raises `AwsError`."""
     draft = _draft(location, request)
     is_ready = context.known_message_ids is not None or not is_fifo(draft.topic)
     return _assuming_part(context, draft, invocation) if is_ready else None
@@ -143,7 +144,7 @@ async def _publish_all(
     """
     failures: dict[str, AwsError] = {}
     while True:
-        outcome = (await submit(part.operation, encode_block([*part.items, *part.envelopes]), part.key)).outcome
+        outcome = (await submit(part.operation, part.block, part.key)).outcome
         if isinstance(outcome, Published):
             return _shape(draft.request, _identities(part, outcome), failures)
         if outcome.code == refusals.SETTINGS_CHANGED:
@@ -259,8 +260,9 @@ def _part(
     )
     key = invocation.idempotency_key(f"{topic} {len(messages)}")
     numbering = context.known_message_ids if has_order else None
+    block = encode_block(raw + enveloped)
     return TopicPart(
-        operation, raw, key=key, envelopes=enveloped, request=draft.request, message_ids=ids, numbering=numbering
+        topic, operation=operation, block=block, key=key, request=draft.request, message_ids=ids, numbering=numbering
     )
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from trimaran.api.aws.calls import Call, Invocation, check_range, invalid, missing, refused, too_long
+from trimaran.api.aws.calls import Call, IdempotencyKey, Invocation, check_range, invalid, missing, refused, too_long
 from trimaran.api.aws.errors import AwsError, sqs
 from trimaran.api.aws.names import is_fifo, queue_of_url
 from trimaran.api.aws.shapes import sqs as shapes
@@ -16,8 +16,8 @@ from trimaran.api.aws.sqs.message_format import (
     size_of,
 )
 from trimaran.api.aws.sqs.queue_attributes import DEDUP_WINDOW_MS, INTEGERS
-from trimaran.api.gateway.batcher import SendPart
 from trimaran.api.gateway.message_ids import MessageIds
+from trimaran.api.gateway.submitter import Part
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.queues import GetQueue
@@ -31,9 +31,11 @@ _PLAIN = Options()
 _NONE = (None, None, None)
 
 
-class MessagePart(SendPart, kw_only=True, gc=False):
-    """One message as a part of a batch, with the values that its response needs."""
+class MessagePart(Part, kw_only=True):
+    """One message, with the values that its response needs."""
 
+    operation: Send
+    key: IdempotencyKey | None
     message: EncodedMessage
     ids: MessageIds
 
@@ -41,9 +43,7 @@ class MessagePart(SendPart, kw_only=True, gc=False):
 async def send_message(call: Call, request: shapes.SendMessage) -> shapes.Sent:
     """Send one message."""
     part = part_of(request, call.invocation, await call.context.message_ids())
-    operation = Send(part.queue, 1, part.runs, part.counted or [], part.dedup_window_ms)
-    reply = await call.do(operation, encode_block(part.items), call.invocation.idempotency_key(part.queue))
-    return sent_shape(part, reply.outcome)
+    return sent_shape(part, (await call.do(part.operation, part.block, part.key)).outcome)
 
 
 def part_of(request: shapes.SendMessage, invocation: Invocation, ids: MessageIds) -> MessagePart:
@@ -52,9 +52,9 @@ def part_of(request: shapes.SendMessage, invocation: Invocation, ids: MessageIds
     options = _options(queue, request)
     message = encode_message(request, invocation.trace)
     runs = [] if options == _PLAIN else [Run(1, options)]
+    operation = Send(queue, 1, runs, _counted_sizes([message]) if message.properties else [], _dedup_window_ms(queue))
     key = invocation.idempotency_key(queue)
-    counted = _counted_sizes([message]) if message.properties else None
-    return MessagePart(queue, [message[:2]], runs, key, counted, _dedup_window_ms(queue), message=message, ids=ids)
+    return MessagePart(queue, operation=operation, block=encode_block([message[:2]]), key=key, message=message, ids=ids)
 
 
 def sent_shape(part: MessagePart, sent: Sent) -> shapes.Sent:
@@ -62,11 +62,11 @@ def sent_shape(part: MessagePart, sent: Sent) -> shapes.Sent:
     message = part.message
     message_id, sent_ms = next(_ids_and_times(sent))
     return shapes.Sent(
-        message_id=part.ids.of(part.queue, message_id, sent_ms),
+        message_id=part.ids.of(part.name, message_id, sent_ms),
         md5_of_body=message.md5_of_body,
         md5_of_attributes=message.md5_of_attributes,
         md5_of_system_attributes=message.md5_of_system_attributes,
-        sequence_number=part.ids.queue_sequence(message_id, sent_ms) if is_fifo(part.queue) else None,
+        sequence_number=part.ids.queue_sequence(message_id, sent_ms) if is_fifo(part.name) else None,
     )
 
 

@@ -8,8 +8,8 @@ from trimaran.api.aws.names import is_fifo, queue_of_url
 from trimaran.api.aws.shapes import sqs as shapes
 from trimaran.api.aws.sqs.batches import check_batch, failed
 from trimaran.api.aws.sqs.queue_attributes import check_visibility
-from trimaran.api.gateway.batcher import AckPart
 from trimaran.api.gateway.receipts import read_receipt, read_receipts, stale_pairs
+from trimaran.api.gateway.submitter import Part
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.messages import GetMessage
 from trimaran.storage.operations.queues import GetQueue
@@ -29,10 +29,11 @@ async def delete_message(call: Call, request: shapes.DeleteMessage) -> None:
         raise _expired(handle)
 
 
-def part_of(request: shapes.DeleteMessage) -> AckPart | None:
-    """Return a delete as a part of a batch. A FIFO queue has none, because a stale handle needs a further query."""
+def part_of(request: shapes.DeleteMessage) -> Part | None:
+    """Return a valid delete as a part. A FIFO queue has none, because a stale handle needs a further query."""
     queue = queue_of_url(request.queue_url)
-    return None if is_fifo(queue) else AckPart(queue, [_check_handle(request.receipt_handle)])
+    known = read_receipt(request.receipt_handle)
+    return None if known is None or is_fifo(queue) else Part(queue, Ack(queue, [Claim(known[1], known[0], 1)]))
 
 
 async def delete_message_batch(call: Call, request: shapes.DeleteMessageBatch) -> shapes.DeletedBatch:

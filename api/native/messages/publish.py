@@ -8,10 +8,10 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.gateway.batcher import PublishPart
 from trimaran.api.gateway.message_format import Batch, MessageIn, PackedPublicationIn, PublicationIn, encode_message
 from trimaran.api.gateway.message_options import has_options, read_runs
 from trimaran.api.gateway.submit import ENVELOPE_BYTES, Submit, submit
+from trimaran.api.gateway.submitter import Part
 from trimaran.api.gateway.tracing import Trace, trace_of
 from trimaran.api.http.fields import Duplicate, Id, Time, describe
 from trimaran.api.http.idempotency import RequestKey
@@ -173,14 +173,12 @@ def parse_publish(body: bytes, form: str) -> PublishIn | PackedPublishIn:
     return parse(body, PublishIn) if form == JSON else parse(body, PackedPublishIn, form)
 
 
-def part_of(
-    topic: str, params: PublishIn | PackedPublishIn, trace: Trace, key: RequestKey | None
-) -> PublishPart | None:
-    """Return a request's messages as a part of a batch, or None if they are too many. Raises `Problem`."""
+def part_of(topic: str, params: PublishIn | PackedPublishIn, trace: Trace, key: RequestKey | None) -> Part | None:
+    """Return a request's messages as a part, or None if they are too many. Raises `Problem`."""
     if params.messages is not UNSET and len(params.messages) > REQUEST_MESSAGES_MAX:
         return None
     _, keys, encoded, runs = _encode(params, trace)
-    return PublishPart(_operation(topic, keys, runs), encoded, key)
+    return Part(topic, _operation(topic, keys, runs), encode_block(encoded), key)
 
 
 def _operation(topic: str, routing_keys: list[str], runs: list[Run]) -> Publish:

@@ -7,7 +7,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.gateway.batcher import SendPart
 from trimaran.api.gateway.message_format import (
     Batch,
     MessageIn,
@@ -18,6 +17,7 @@ from trimaran.api.gateway.message_format import (
 )
 from trimaran.api.gateway.message_options import has_options, read_runs
 from trimaran.api.gateway.submit import ENVELOPE_BYTES, Submit, submit
+from trimaran.api.gateway.submitter import Part
 from trimaran.api.gateway.tracing import Trace, trace_of
 from trimaran.api.http.fields import Duplicate, Id, Time
 from trimaran.api.http.idempotency import RequestKey
@@ -123,17 +123,19 @@ def part_of(
     batch: Sequence[MessageIn | PackedMessageIn],
     trace: Trace | None = None,
     key: RequestKey | None = None,
-) -> SendPart | None:
-    """Return a request's messages as a part of a batch, or None if they are too many. Raises `Problem`."""
+) -> Part | None:
+    """Return a request's messages as a part, or None if they are too many. Raises `Problem`."""
     if len(batch) > REQUEST_MESSAGES_MAX:
         return None
     if len(batch) == 1 and not has_options(batch[0]):  # the common case
-        return SendPart(queue, [encode_message(batch[0], "$", getattr(batch[0], "routing_key", ""), trace)], [], key)
-    places = _places("$", len(batch))  # an invalid request runs alone, and gets its exact error then
-    part = SendPart(queue, _encode_all(batch, places, trace), read_runs(batch, places), key)
-    if part.runs and len(batch) > 1:
-        check_distinct([(queue, message) for message in batch], "$.messages")
-    return part
+        encoded = [encode_message(batch[0], "$", getattr(batch[0], "routing_key", ""), trace)]
+        runs = []
+    else:
+        places = _places("$", len(batch))  # an invalid request gets its exact error in `send`
+        encoded = _encode_all(batch, places, trace)
+        if (runs := read_runs(batch, places)) and len(batch) > 1:
+            check_distinct([(queue, message) for message in batch], "$.messages")
+    return Part(queue, Send(queue, len(batch), runs), encode_block(encoded), key)
 
 
 def parse_send(body: bytes, form: str) -> SendIn | PackedSendIn:

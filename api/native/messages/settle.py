@@ -1,6 +1,6 @@
 """The ack, nack and extend routes."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator
 from functools import partial
 from typing import Annotated, Literal
 
@@ -8,7 +8,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.gateway.batcher import AckPart, Missed
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.gateway.message_options import Delay, check_text
 from trimaran.api.gateway.receipts import (
@@ -21,6 +20,7 @@ from trimaran.api.gateway.receipts import (
     stale_pairs,
 )
 from trimaran.api.gateway.submit import Submit, submit
+from trimaran.api.gateway.submitter import Part
 from trimaran.api.http.fields import describe, text
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import RequestBody, idempotency_key, parse, queue_name, read, respond
@@ -36,7 +36,7 @@ from trimaran.storage.limits import (
     TRACEBACK_BATCH_BYTES_MAX,
     TRACEBACK_BYTES_MAX,
 )
-from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Extend, Nack, spans_of
+from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Extend, Nack, Settled, spans_of
 from trimaran.storage.rights import Right
 
 NACKS_PER_OPERATION = 100
@@ -133,15 +133,27 @@ async def ack(submit_operation: Submit, queue: str, params: AckIn, client: Shard
     return _results(params.receipts, parsed, stale, "acked")
 
 
+class AckPart(Part, kw_only=True):
+    """An ack, with its receipts."""
+
+    operation: Ack
+    receipts: list[str]
+    parsed: ParsedReceipts
+
+
 def part_of(queue: str, body: bytes, form: str) -> AckPart | None:
-    """Return an ack as a part of a batch, or None if it has notes. Raises `Problem`."""
+    """Return an ack as a part, or None if it has notes or is not exactly one operation. Raises `Problem`."""
     params = parse(body, AckIn, form)
-    return None if params.notes else AckPart(queue, params.receipts)
+    if params.notes or len(params.receipts) > SPANS_MAX:
+        return None
+    parsed = read_receipts(params.receipts)
+    return AckPart(queue, Ack(queue, parsed.claims), receipts=params.receipts, parsed=parsed) if parsed.claims else None
 
 
-def acked(part: AckPart, missed: Mapping[str, Missed]) -> ResultsOut:
-    """Return the response to an ack that was a part of a batch."""
-    return ResultsOut([ResultOut(each, missed.get(each, "acked")) for each in part.items])
+def acked(part: AckPart, outcome: Settled) -> ResultsOut:
+    """Return the response to a part."""
+    stale = stale_pairs(part.operation.claims, outcome) if outcome.stale else ()
+    return _results(part.receipts, part.parsed, stale, "acked")
 
 
 async def nack_messages(request: web.Request) -> web.Response:
@@ -218,7 +230,7 @@ def _by_id(params: AckIn | ExtendIn) -> dict[int, str]:
     return notes
 
 
-def _results(receipts: list[str], parsed: ParsedReceipts, stale: set[tuple[int, int]], done: _Done) -> ResultsOut:
+def _results(receipts: list[str], parsed: ParsedReceipts, stale: Container[tuple[int, int]], done: _Done) -> ResultsOut:
     results = [
         ResultOut(text, "invalid" if pair is None else "stale" if pair in stale else done)
         for text, pair in zip(receipts, parsed.known, strict=True)

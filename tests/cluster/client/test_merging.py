@@ -17,7 +17,7 @@ from trimaran.cluster.client.merging import (
     MERGED_BYTES_MAX,
     MERGED_MESSAGES_MAX,
     REQUEST_BYTES_MAX,
-    MergePart,
+    Request,
 )
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.dispatcher import GatewayRequest
@@ -226,10 +226,10 @@ async def test_merged_sends_each_get_their_own_duplicates(shard: RulesShard, cli
     await asyncio.gather(*first)
 
 
-async def merged(shard: RulesShard, client: ShardClient, sends: list[Send]) -> list[Outcome]:
+async def merged(shard: RulesShard, client: ShardClient, sends: list[Send | Keyed]) -> list[Outcome]:
     """Submit sends that wait together behind two others, and return their outcomes."""
     first = await fill(shard, client)
-    blocks = [encode_block([(b"x", b"")] * each.count) for each in sends]
+    blocks = [encode_block([(b"x", b"")] * each.inner.count) for each in sends]
     sent = [asyncio.create_task(client.submit(*each, timeout_ms=5000)) for each in zip(sends, blocks, strict=True)]
     await eventually(lambda: client.in_flight == len(first) + len(sent), poll_s=0)
     shard.asked.clear()
@@ -238,13 +238,12 @@ async def merged(shard: RulesShard, client: ShardClient, sends: list[Send]) -> l
     return await outcomes(sent)
 
 
-def with_key(number: int, count: int = 1) -> Send:
-    return Send("q", count, keys=[SendKey(0, count, bytes([number]) * 16, bytes(16), "")])
+def with_key(number: int, count: int = 1) -> Keyed:
+    return Keyed(bytes([number]) * 16, bytes(16), Send("q", count))
 
 
 async def retried(client: ShardClient, number: int) -> Outcome:
-    keyed = Keyed(bytes([number]) * 16, bytes(16), Send("q", 1))
-    return (await client.submit(keyed, encode_block([(b"x", b"")]), timeout_ms=5000)).outcome
+    return (await client.submit(with_key(number), encode_block([(b"x", b"")]), timeout_ms=5000)).outcome
 
 
 async def test_merged_sends_each_keep_their_options(shard: RulesShard, client: ShardClient) -> None:
@@ -300,10 +299,11 @@ async def test_merged_sends_each_keep_their_keys(shard: RulesShard, client: Shar
 
 
 async def test_merged_send_with_a_used_key_is_the_only_one_refused(shard: RulesShard, client: ShardClient) -> None:
-    await retried(client, 1)
-    found = await merged(shard, client, [with_key(2), with_key(1), with_key(2), Send("q", 1)])
-    refused = Refused(IDEMPOTENCY_MISMATCH)
-    assert found == [Sent(4, 1, shard.now_ms), refused, refused, Sent(5, 1, shard.now_ms)]
+    first = await retried(client, 1)
+    reused = replace(with_key(1), fingerprint=b"x" * 16)
+    found = await merged(shard, client, [with_key(2), with_key(1), reused, with_key(2), Send("q", 1)])
+    second = Sent(4, 1, shard.now_ms)
+    assert found == [second, first, Refused(IDEMPOTENCY_MISMATCH), second, Sent(5, 1, shard.now_ms)]
 
 
 async def test_merged_acks_each_get_their_own_stale_claims(shard: RulesShard, client: ShardClient) -> None:
@@ -325,9 +325,8 @@ async def test_merged_acks_each_get_their_own_stale_claims(shard: RulesShard, cl
     await asyncio.gather(*first)
 
 
-KEYED = Keyed(bytes(16), bytes(16), Send("q", 1))
 ALONE = {
-    "under a key": (KEYED, encode_block([(b"x", b"")])),
+    "under a key": (Keyed(bytes(16), bytes(16), Ack("q", [Claim(1, 1, 1)])), b""),
     "large": (Send("q", 1), encode_block([(b"x" * REQUEST_BYTES_MAX, b"")])),
 }
 
@@ -383,7 +382,7 @@ async def test_finished_and_cancelled_requests_leave_no_state_behind(shard: Rule
     await asyncio.wait(gone)
     shard.release()
     await asyncio.gather(*first)
-    await eventually(lambda: not client._merging._merge_queues, poll_s=0)
+    await eventually(lambda: not (client._merging._waiting or client._merging._in_flight), poll_s=0)
     assert not client.in_flight
 
 
@@ -536,7 +535,7 @@ async def test_finished_request_is_freed_without_the_garbage_collector(
     """A request holds its body and a reply its whole frame, but a busy gateway collects cycles only once an hour."""
 
     def kept() -> int:
-        return sum(type(each) in (MergePart, _Call) for each in gc.get_objects())
+        return sum(type(each) in (Request, _Call) for each in gc.get_objects())
 
     async def request() -> str:
         block = encode_block([(bytes(size), b"")])
@@ -568,6 +567,15 @@ async def test_finished_request_is_freed_without_the_garbage_collector(
         gc.enable()
 
 
+async def test_merged_acks_of_consecutive_messages_share_a_claim(shard: RulesShard, client: ShardClient) -> None:
+    await send(client, *[b"x"] * 5)
+    await received(client, 5)
+    await ask(client, Ack("q", [Claim(99, 2, 1)]))
+    found = await outcomes([ask(client, Ack("q", [Claim(99, each, 1)])) for each in (3, 1, 5, 2, 5)])
+    assert shard.asked[-1].claims == [Claim(99, 1, 3), Claim(99, 5, 1), Claim(99, 5, 1)]
+    assert [each.stale for each in found] == [[], [], [], [2], [5]]
+
+
 async def test_merged_acks_touch_a_bounded_number_of_chunks(shard: RulesShard, client: ShardClient) -> None:
     acks = [Ack("q", [Claim(1, 1 + number * CHUNK_MESSAGES_MAX, 1)]) for number in range(3 * SPANS_MAX)]
     expected = await outcomes([ask(client, ack) for ack in acks])
@@ -580,7 +588,7 @@ async def test_merged_publishes_each_get_their_own_ids_and_keys(
     shard: RulesShard, client: ShardClient, enveloped: bool
 ) -> None:
     def publish(number: int, *bodies: bytes) -> Awaitable[Reply]:
-        operation = Publish("t", len(bodies), enveloped=enveloped, keys=with_key(number, len(bodies)).keys)
+        operation = with_key(number).with_inner(Publish("t", len(bodies), enveloped=enveloped))
         forms = [*bodies, *(body.upper() for body in bodies if enveloped)]
         return client.submit(operation, encode_block([(body, b"") for body in forms]), timeout_ms=5000)
 
