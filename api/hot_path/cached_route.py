@@ -58,6 +58,7 @@ class CachedRoute(ABC):
         # Drop the headers: a response does not need them, and a hundred short ones would take 25 KiB.
         self.message = request._message._replace(headers=CIMultiDictProxy(Headers()), raw_headers=())
         self.grant = request[GRANT]
+        self._may_expire = self.grant.holder is not None
         self.needs_own_user = self.grant.key is None and is_local(request)
         """Whether the request was served because of its connection's user. Other users have the same address."""
         self.app = request.app
@@ -83,10 +84,11 @@ class CachedRoute(ABC):
 
         It becomes invalid when any access key or quota in the cluster changes, or when the caller's key expires.
         """
-        return self.client.shard_0.access_index() == self.grant.access_index and not self.grant.has_expired()
+        is_unchanged = self.client.shard_0.access_index() == self.grant.access_index
+        return is_unchanged and not (self._may_expire and self.grant.has_expired())
 
-    def is_authentic(self, values: list[str], body: bytes) -> bool:
-        """Whether a request's signature is valid. Always True if this route's requests need no signature.
+    def accepts(self, values: list[str], body: bytes) -> bool:
+        """Whether a request with this route's head is for this route, and has a valid signature if it needs one.
 
         `values` has the values of the headers that vary between requests.
         """
@@ -94,10 +96,6 @@ class CachedRoute(ABC):
             return self._verifier is None or self._verifier.accepts(values, body, datetime.now(UTC))
         except sigv4.SignatureError:
             return False
-
-    def accepts(self, body: bytes) -> bool:
-        """Whether a request with this body is for this route. In most protocols, the head alone decides that."""
-        return True
 
     def request_id(self, content: Content) -> str:
         """Return the value of `id_header` for a successful response."""

@@ -104,7 +104,7 @@ class HotConnection(Connection):
         held = b"" if self._body_timer is None else self._pending_data
         may_bypass = self._is_parser_idle and not (self.writing_paused or self._close or self._force_close)
         known = may_bypass and (self._held_head if held else self._route_cache.find(self._remote, data, self._layout))
-        if known and known[0].is_current() and (self._is_own_user or self._may_use(known[0])):
+        if known and known[0].is_current() and (self._is_own_user or not known[0].needs_own_user or self._check_user()):
             route, values, head_bytes = known
             whole = held + data
             text = values[route.length_at]
@@ -114,7 +114,7 @@ class HotConnection(Connection):
                     body = whole[head_bytes:]
                     # As with aiohttp, a body that arrives with its head counts as unread data until its response.
                     is_reserved = length <= UNCOUNTED_BYTES or held or self._reserve_unread(length)
-                    if is_reserved and route.is_authentic(values, body) and route.accepts(body):
+                    if is_reserved and route.accepts(values, body):
                         if held:
                             self._take_pending()
                         self._enter_hot_path(route, values, body)
@@ -148,9 +148,7 @@ class HotConnection(Connection):
         self.reservation.end()
         self._parse(self._take_pending())
 
-    def _may_use(self, route: CachedRoute) -> bool:
-        if not route.needs_own_user:
-            return True
+    def _check_user(self) -> bool:
         self._is_own_user = is_own_user(self.transport)
         return self._is_own_user
 

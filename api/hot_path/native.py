@@ -47,6 +47,7 @@ class _Native(CachedRoute):
         self.reads_headers = any(name in request.headers for name in ("Idempotency-Key", TRACEPARENT, X_RAY_HEADER))
         self._name = queue_name(request, self.resource)
         self._scope = KeyScope(request)
+        self._drain = request.app[DRAIN]
 
     def _key(self, headers: Headers, body: bytes) -> RequestKey | None:
         return None if (key := idempotency_key(headers)) is None else self._scope.request_key(key, body)
@@ -110,7 +111,7 @@ class _Receive(_Native):
     async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         params = parse(body, receive.ReceiveIn, self._form)
         operation = receive.receive_of(self._name, params, self._form)
-        caller = self.submitter, self._key(self.headers(values), body), self.app[DRAIN]
+        caller = self.submitter, self._key(self.headers(values), body) if self.reads_headers else None, self._drain
         return encode(
             await receive.receive(*caller, operation, params, reservation, raw=self._type == MSGPACK), self._type
         )
@@ -142,7 +143,8 @@ class _Ack(_Settle):
     has_parts = True
 
     def part(self, values: list[str], body: bytes) -> settle.AckPart | None:
-        return None if "Idempotency-Key" in self.headers(values) else settle.part_of(self._name, body, self._form)
+        is_keyed = self.reads_headers and "Idempotency-Key" in self.headers(values)
+        return None if is_keyed else settle.part_of(self._name, body, self._form)
 
     def content(self, part: settle.AckPart, outcome: Settled) -> Content:
         return encode(settle.acked(part, outcome), self._type)

@@ -35,8 +35,8 @@ class SnsRoute(CachedRoute):
         self._location = location_of(request.headers.get("Authorization", ""))
         self._new_call = endpoint.call_factory(request, self.grant, SNS.name, self._action)
 
-    def accepts(self, body: bytes) -> bool:
-        if body.count(b"&") >= query.PARAMETERS_MAX:
+    def accepts(self, values: list[str], body: bytes) -> bool:
+        if not super().accepts(values, body) or body.count(b"&") >= query.PARAMETERS_MAX:
             return False
         given = dict([pair.partition(b"=")[::2] for pair in body.split(b"&")])
         # An escaped name could be a second spelling of either parameter.

@@ -34,6 +34,7 @@ class SqsRoute(CachedRoute):
         self._action = action_of_target(request.headers["X-Amz-Target"])
         self.metric_label = request[endpoint.ACTION]
         self.has_parts = self._action in _WITH_PARTS
+        self._context = request.app[CONTEXT]
         self._new_call = endpoint.call_factory(request, self.grant, SQS.name, self._action)
 
     def part(self, values: list[str], body: bytes) -> Part | None:
@@ -41,7 +42,7 @@ class SqsRoute(CachedRoute):
         if type(params) is shapes.DeleteMessage:
             return settle.part_of(params)
         assert type(params) is shapes.SendMessage
-        ids = self.app[CONTEXT].known_message_ids
+        ids = self._context.known_message_ids
         return None if ids is None else send.part_of(params, endpoint.read_invocation(self.headers(values), body), ids)
 
     def content(self, part: Part, outcome: Any) -> Content:

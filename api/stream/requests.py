@@ -1,7 +1,7 @@
 """Runs the frames that have an HTTP equivalent, with the functions that the routes call."""
 
 import time
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any
 
 from trimaran.api.access.authentication import ACCESS_PROBLEMS
@@ -129,5 +129,10 @@ def read_options(
     keyed = None
     if (key := options.idempotency_key) is not None:
         check_idempotency_key(key, "idempotency_key")
-        keyed = KeyScope.of("POST", kind.path.format(name)).request_key(key, body)
+        keyed = _scope(kind.path, name).request_key(key, body)
     return keyed, trace_attributes(options.traceparent, options.tracestate) if options.traceparent else {}
+
+
+@lru_cache(maxsize=256)
+def _scope(path: str, name: str) -> KeyScope:
+    return KeyScope.of("POST", path.format(name))

@@ -140,7 +140,8 @@ class ControlClient:
 
     def _raise_if_unavailable(self) -> None:
         """Raise `ClusterError` if this node was removed or cannot reach a majority."""
-        self.raise_if_removed()
+        if (own := self.links.own.report) is not None and own.is_removed:
+            self.raise_if_removed()
         if self.links.is_isolated:
             raise ClusterError("not_done", NO_MAJORITY)
 

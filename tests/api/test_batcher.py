@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import itertools
 from collections.abc import AsyncIterator
 from functools import partial
 from random import Random
@@ -144,28 +143,27 @@ async def test_hot_batch_with_an_unknown_outcome_is_not_repeated(node: Gateway) 
     assert (counted.requests[ROUTE], counted.refusals) == ({201: 1, 503: 3}, {"cluster-trouble": 3})
 
 
-@pytest.mark.parametrize(("size", "expected"), [(0, [32, 32, 6]), (1024, [32, 32, 6]), (LARGEST, [7] * 10)], ids=str)
-async def test_hot_batch_fits_into_a_merge_queue(
-    node: Gateway, monkeypatch: pytest.MonkeyPatch, size: int, expected: list[int]
-) -> None:
-    """A larger operation would be sent at once during an outage, and its outcome would be unknown."""
-    submit, mergeable = node.client.submit, []
-
-    def checked(operation, block, **options):
-        mergeable.append(node.client._merging.can_merge(operation, block))
-        return submit(operation, block, **options)
-
-    monkeypatch.setattr(node.client, "submit", checked)
-    wires = await together(node, [sending({"body": "x" * size})] * 70)
+@pytest.mark.parametrize(("size", "expected"), [(0, [256, 4]), (LARGEST, [127, 127, 6])], ids=str)
+async def test_hot_batch_has_a_limited_size(node: Gateway, size: int, expected: list[int]) -> None:
+    wires = await together(node, [sending({"body": "x" * size})] * 260)
     assert operation_sizes(node) == expected
-    assert mergeable == [True] * len(expected)
-    assert statuses(wires) == [201] * 70
+    assert statuses(wires) == [201] * 260
 
 
-async def test_hot_batch_has_a_limited_number_of_messages(node: Gateway) -> None:
+async def test_hot_send_needs_no_task(node: Gateway) -> None:
+    before = asyncio.all_tasks()
+    tasks = []
+    wires = await arrive(node, [SEND()], lambda _: tasks.append((node.client._relay.in_flight, asyncio.all_tasks())))
+    [(submitted, running)] = tasks
+    assert (submitted, running - before) == (1, {wires[0].protocol._task_handler})
+    assert statuses(wires) == [201]
+    wires[0].close()
+
+
+async def test_hot_batch_leaves_out_a_request_with_many_messages(node: Gateway) -> None:
     bodies = [[f"{number}"] * count for number, count in enumerate((20, 13, 200, 12))]
     wires = await together(node, [sending({"messages": [{"body": body} for body in each]}) for each in bodies])
-    assert operation_sizes(node) == [20, 200, 25]
+    assert operation_sizes(node) == [200, 45]
     assert len(wires[2]._written) > UNCOUNTED_BYTES
     assert await confirmed_bodies(node, wires) == bodies
     assert node.budget.held == 0
@@ -295,11 +293,36 @@ async def test_hot_batch_takes_the_next_request_of_a_connection_while_it_respond
 
 
 async def test_hot_batch_ends_with_its_time_slice(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
-    checks = itertools.count(1)
-    monkeypatch.setattr(taskless, "time_slice", SimpleNamespace(is_used_up=lambda: next(checks) % 3 == 0))
+    used_up = iter([False, False, True, False, True])
+
+    async def wait_for_next() -> None:
+        for _ in range(2):
+            await asyncio.sleep(0)
+
+    time_slice = SimpleNamespace(is_used_up=lambda: next(used_up, False), wait_for_next=wait_for_next)
+    monkeypatch.setattr(taskless, "time_slice", time_slice)
     wires = await together(node, [sending({"body": letter}) for letter in "abcde"])
     assert operation_sizes(node) == [2, 2, 1]
+    assert list((await stored(node)).values()) == list("abcde")
     assert await confirmed_bodies(node, wires) == [[letter] for letter in "abcde"]
+
+
+async def test_hot_batch_responds_in_the_next_time_slice_to_the_clients_that_are_left(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    released, next_slice = hold_operations(node, monkeypatch), asyncio.Event()
+    wires = await arrive(node, [SEND()] * 3)
+    time_slice = SimpleNamespace(is_used_up=lambda: not next_slice.is_set(), wait_for_next=next_slice.wait)
+    monkeypatch.setattr(taskless, "time_slice", time_slice)
+    released.set()
+    await idle()
+    assert statuses(wires) == [0, 0, 0]
+    wires[1].protocol.connection_lost(None)
+    next_slice.set()
+    await idle()
+    assert statuses(wires) == [201, 0, 201]
+    for wire in wires[::2]:
+        wire.close()
 
 
 @pytest.mark.extended

@@ -157,10 +157,11 @@ async def test_batch_with_a_reused_key_refuses_only_that_request(protocol: str) 
 
 
 @every_protocol
-async def test_batch_keeps_requests_with_and_without_keys_apart(protocol: str) -> None:
+async def test_batch_takes_requests_with_and_without_keys(protocol: str) -> None:
     async with calling(protocol) as caller:
-        await caller.at_once(A, Asked("x"), B, Asked("y"), Asked("z"))
-        assert caller.submitted() == [("keys", 2), ("plain", 3)]
+        a, _, b, *_ = await caller.at_once(A, Asked("x"), B, Asked("y"), Asked("z"))
+        assert caller.submitted() == [("keys", 5)]
+        assert (await caller.in_turn(A, B), await caller.bodies()) == ([a, b], "axbyz")
 
 
 @every_protocol

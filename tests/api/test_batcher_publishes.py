@@ -175,7 +175,7 @@ async def test_batch_of_publishes_fills_a_queue_as_requests_in_turn_do(protocol:
         await publisher.subscribe("small", {"messages_max": 3}, **({"dead_letter_queue": "spare"} if has_spare else {}))
         await publisher.at_once(*letters("a"))
         await publisher.at_once(*letters("bcde"))
-        assert publisher.submitted() == [4, 1, 1, 1, 1]
+        assert publisher.submitted() == [4, 1, 1, 1, 1] + [1, 1] * (not has_spare), "a refused request is repeated"
         found = [await publisher.bodies(queue) for queue in ("all", "small", "spare")]
         assert found == (["abcde", "abc", "de"] if has_spare else ["abc", "abc", ""])
         await publisher.at_once(*letters("fg"))

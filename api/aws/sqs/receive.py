@@ -49,7 +49,7 @@ async def receive_message(call: Call, request: shapes.ReceiveMessage) -> shapes.
         idempotency_key = IdempotencyKey(f"{queue}\n{request.receive_request_attempt_id}")
     lease_ms = 0 if visibility_s is None else max(1, visibility_s * _MS)  # 0 selects the queue's default
     operation = Receive(queue, max_messages or 1, lease_ms, new_token(), -1 if wait_s is None else wait_s * _MS)
-    ids = await call.context.message_ids()
+    ids = call.context.known_message_ids or await call.context.message_ids()
     outcome, block = await call.do(operation, idempotency_key=idempotency_key)
     if idempotency_key is not None and outcome.until_ms and not outcome.deliveries:
         # The attempt leased messages earlier, but all those leases have ended. An empty receive has no `until_ms`.

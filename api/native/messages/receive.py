@@ -135,7 +135,8 @@ async def receive_messages(request: web.Request) -> web.Response:
 def receive_of(queue: str, params: ConsumerIn, form: str) -> Receive:
     """Build the operation for a request whose media type is `form`. Raises `Problem`."""
     lease_ms = 0 if params.lease_ms is UNSET else params.lease_ms
-    check_text(params.consumer, CONSUMER_BYTES_MAX, "$.consumer", empty=True)
+    if params.consumer:
+        check_text(params.consumer, CONSUMER_BYTES_MAX, "$.consumer")
     count = 1
     wait_ms = -1
     bytes_max = 0

@@ -136,7 +136,6 @@ async def ack(submit_operation: Submit, queue: str, params: AckIn, client: Shard
 class AckPart(Part, kw_only=True):
     """An ack, with its receipts."""
 
-    operation: Ack
     receipts: list[str]
     parsed: ParsedReceipts
 
@@ -152,7 +151,7 @@ def part_of(queue: str, body: bytes, form: str) -> AckPart | None:
 
 def acked(part: AckPart, outcome: Settled) -> ResultsOut:
     """Return the response to a part."""
-    stale = stale_pairs(part.operation.claims, outcome) if outcome.stale else ()
+    stale = stale_pairs(part.parsed.claims, outcome) if outcome.stale else ()
     return _results(part.receipts, part.parsed, stale, "acked")
 
 

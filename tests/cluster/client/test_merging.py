@@ -42,7 +42,7 @@ from trimaran.storage.operations.publish import Publish, Published
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import BODY_TOO_LARGE, IDEMPOTENCY_MISMATCH, QUEUE_NOT_FOUND, Refused
-from trimaran.storage.operations.send import Send, SendKey, Sent, SentRun
+from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Nack, Settled
 from trimaran.storage.operations.topics import PutSubscription, PutTopic
 from trimaran.storage.options import Options, Run
