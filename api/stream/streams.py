@@ -22,12 +22,12 @@ from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
-from trimaran.api.stream.batches import Requests
 from trimaran.api.stream.callers import TRACER, Caller, identity_of
 from trimaran.api.stream.channel import Channel
 from trimaran.api.stream.departures import Departures
 from trimaran.api.stream.paused_pools import PausedPools
 from trimaran.api.stream.pools import Pools
+from trimaran.api.stream.starting import Requests
 from trimaran.api.stream.websocket import CloseCode
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice

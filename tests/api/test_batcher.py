@@ -301,7 +301,12 @@ async def test_hot_batch_ends_with_its_time_slice(node: Gateway, monkeypatch: py
 
     time_slice = SimpleNamespace(is_used_up=lambda: next(used_up, False), wait_for_next=wait_for_next)
     monkeypatch.setattr(taskless, "time_slice", time_slice)
-    wires = await together(node, [sending({"body": letter}) for letter in "abcde"])
+    released = hold_operations(node, monkeypatch)
+    wires = await arrive(node, [sending({"body": letter}) for letter in "abcde"])
+    released.set()
+    await idle()
+    for wire in wires:
+        wire.close()
     assert operation_sizes(node) == [2, 2, 1]
     assert list((await stored(node)).values()) == list("abcde")
     assert await confirmed_bodies(node, wires) == [[letter] for letter in "abcde"]

@@ -179,7 +179,7 @@ async def test_batch_of_publishes_fills_a_queue_as_requests_in_turn_do(protocol:
         found = [await publisher.bodies(queue) for queue in ("all", "small", "spare")]
         assert found == (["abcde", "abc", "de"] if has_spare else ["abc", "abc", ""])
         await publisher.at_once(*letters("fg"))
-        assert publisher.submitted() == [1, 1]
+        assert publisher.submitted() == [1, 1] * (1 if has_spare else 2)
 
 
 async def test_batch_of_publishes_stays_within_the_copy_limit(monkeypatch: pytest.MonkeyPatch) -> None:
