@@ -35,8 +35,8 @@ from trimaran.api.http.server import GuardedServer
 from trimaran.api.http.settings import HttpSettings
 from trimaran.api.stream import streams
 from trimaran.cli.terminal.output import print_line, print_table
-from trimaran.cluster.client.client import ShardClient
-from trimaran.cluster.client.merging import merge
+from trimaran.cluster.client.client import ShardClient, _Call
+from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.runtime import time_slices
@@ -83,14 +83,12 @@ ENTRIES = {"one to an entry": (1, 1), "32 single ones to an entry": (1, 32), "ba
 class _Shard(ShardClient):
     """A real client, with its merge queues, whose operations succeed instead of being sent."""
 
-    def _raise_if_unavailable(self) -> None:
-        pass
+    def __init__(self) -> None:
+        super().__init__("n1", "")
+        self.links.note_quorum(True)
+        self.links.leader = cast(Leader, self)
 
-    def _flush(self) -> None:
-        self._flushing = False
-        for requests in self._merging.take():
-            self._begin(requests, *merge(requests))
-        calls, self._unsent = self._unsent, []
+    def _send(self, calls: list[_Call], leader: Leader) -> None:
         for call in calls:
             self._complete(call, Reply(OUTCOMES[type(call.operation.inner)], _Cluster.block))
 
@@ -103,7 +101,7 @@ class _Cluster:
 
     def __init__(self) -> None:
         self.shard_0 = self
-        self.begin = _Shard("n1", "").begin
+        self.begin = _Shard().begin
 
     def access_index(self) -> int:
         return 0

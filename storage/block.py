@@ -19,6 +19,7 @@ import msgspec
 from isal.isal_zlib import crc32
 
 ROW_BYTES = 12
+_ROW = struct.Struct("<3I")
 
 
 class BadChecksumError(Exception):
@@ -59,12 +60,12 @@ def _table(count: int) -> struct.Struct:
 
 def encode_block(messages: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Encode (body, properties) pairs as a block."""
-    rows: list[int] = []
+    rows: list[bytes] = []
     data: list[bytes] = []
     for body, properties in messages:
-        rows += (len(body), len(properties), crc32(properties, crc32(body)))
+        rows.append(_ROW.pack(len(body), len(properties), crc32(properties, crc32(body))))
         data += (body, properties)
-    return b"".join((_table(len(rows) // 3).pack(*rows), *data))
+    return b"".join(rows + data)
 
 
 def table(block: bytes | memoryview, count: int, offset: int = 0) -> tuple[int, ...]:
@@ -166,12 +167,7 @@ def split_block(block: bytes | memoryview, count: int) -> Iterator[bytes]:
         begin = end
 
 
-def join_blocks(blocks: Iterable[tuple[int, bytes]]) -> bytes:
+def join_blocks(blocks: list[tuple[int, bytes]]) -> bytes:
     """Concatenate blocks, each given as (message count, block)."""
-    tables: list[memoryview] = []
-    data: list[memoryview] = []
-    for count, block in blocks:
-        view = memoryview(block)
-        tables.append(view[: ROW_BYTES * count])
-        data.append(view[ROW_BYTES * count :])
-    return b"".join(tables + data)
+    tables = [block[: ROW_BYTES * count] for count, block in blocks]
+    return b"".join(tables + [block[ROW_BYTES * count :] for count, block in blocks])

@@ -68,7 +68,7 @@ class IdempotencyKey(Protocol):
         """Return the digests that the release with store format 2 computed, or None if it had no such key."""
 
 
-class Part(msgspec.Struct):
+class Part(msgspec.Struct, gc=False):
     """A request that is one operation on the queue or topic `name`. A subclass adds what its response needs."""
 
     name: str
@@ -83,6 +83,7 @@ class Submitter:
     __slots__ = (
         "_allowed",
         "_app",
+        "_authorized",
         "_consumers",
         "_errors",
         "_grant",
@@ -107,6 +108,8 @@ class Submitter:
         self._principal = grant.principal
         self._allowed: dict[type, str] = {}
         """The name for which each of `_NAME_FIELDS` was last allowed. A grant never changes."""
+        self._authorized: tuple[object, Any] = None, None
+        """The operation of the latest part, and its result from `authorize`. Most sends equal the one before."""
         self._errors = errors
         self.client = app[CLIENT]
         self._keys = app[KEYS]
@@ -178,13 +181,17 @@ class Submitter:
         """
         grant = self._grant
         key = part.key
-        if grant.throttle is not None and grant.is_rate_limited(part.name):
-            return None
-        operation: Operation = self.authorize(part.operation)
+        plain, operation = self._authorized
+        if part.operation != plain:
+            if grant.throttle is not None and grant.is_rate_limited(part.name):
+                return None
+            operation = self.authorize(part.operation)
+            self._authorized = part.operation, operation
         if key is not None:
             if self.client.shard_0.has_old_idempotency_keys:
                 return None
-            operation = Keyed(*key.digests(operation, self._principal), operation, self._owner)  # type: ignore[arg-type]
+            name, fingerprint = key.digests(operation, self._principal)
+            operation = Keyed(name, fingerprint, operation, self._owner)
         if grant.key is not None:
             self._keys.uses.note(self._owner)
         return self.client.begin(operation, part.block, waiter, self._timeout_ms)

@@ -51,21 +51,13 @@ class Taskless:
         self.pending: dict[Member, Request | None] = {}
         """The members that have not ended, each with its request once that is submitted."""
 
-    def add(self, member: Member) -> None:
-        """Serve a request."""
-        self.pending[member] = None
-        if self._deferred or time_slice.is_used_up():
-            self.defer(partial(self._begin, member))
-        else:
-            self._begin(member)
-
-    def abandon(self, member: Member) -> None:
-        """Give up a request whose client is gone. If it was sent, it may still take effect."""
-        if (request := self.pending.pop(member, None)) is not None:
-            self._client.cancel(request)
-
-    def _begin(self, member: Member) -> None:
-        if member not in self.pending:
+    def add(self, member: Member, is_due: bool = False) -> None:
+        """Serve a request. `is_due` means that it has been deferred, and now has its turn."""
+        if is_due and member not in self.pending:
+            return
+        if not is_due and (self._deferred or time_slice.is_used_up()):
+            self.pending[member] = None
+            self.defer(partial(self.add, member, True))
             return
         try:
             part = member.prepare()
@@ -73,10 +65,15 @@ class Taskless:
         except Exception:  # the request fails again in its task, and its error is reported then
             request = None
         if request is None:
-            del self.pending[member]
+            self.pending.pop(member, None)
             member.run_in_task()
         else:
             self.pending[member] = request
+
+    def abandon(self, member: Member) -> None:
+        """Give up a request whose client is gone. If it was sent, it may still take effect."""
+        if (request := self.pending.pop(member, None)) is not None:
+            self._client.cancel(request)
 
     def defer(self, step: Callable[[], None]) -> None:
         """Run `step` in a later time slice."""
@@ -93,7 +90,7 @@ class Taskless:
                 await time_slice.wait_for_next()
 
 
-class _Waiter(msgspec.Struct):
+class _Waiter(msgspec.Struct, gc=False):
     """Passes the end of a request to its member. It implements `cluster.client.merging.Waiter`."""
 
     owner: Taskless

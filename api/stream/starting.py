@@ -27,10 +27,10 @@ class _Frame:
         "_is_first",
         "_name",
         "_options",
-        "_started_s",
         "_type",
         "caller",
         "kind",
+        "started_s",
         "submitter",
     )
 
@@ -46,7 +46,7 @@ class _Frame:
         self._options = frame.options
         # Copy the body, so that a slow request does not keep its whole WebSocket message in memory.
         self._body = bytes(frame.body)
-        self._started_s = time.monotonic()
+        self.started_s = time.monotonic()
 
     def prepare(self) -> Part | None:
         if self.submitter is not self.caller.submitter or not self.caller.is_current():
@@ -69,7 +69,7 @@ class _Frame:
         self.caller.start(work, eager_start=True)  # later frames must not overtake it
 
     def succeed(self, part: Part, outcome: Any) -> None:
-        self.caller.meter.record_request(self.kind.route, self.kind.status, time.monotonic() - self._started_s)
+        self.caller.meter.record_request(self.kind.route, self.kind.status, time.monotonic() - self.started_s)
         if self._id:
             document: object
             if self._type is frames.Send:
@@ -80,7 +80,7 @@ class _Frame:
         self._channel.end_request(len(self._body))
 
     def fail(self, error: Exception) -> None:
-        self._channel.write("error", self._id, self.caller.refuse(self.kind.route, error, self._started_s))
+        self._channel.write("error", self._id, self.caller.refuse(self.kind.route, error, self.started_s))
         self._channel.end_request(len(self._body))
 
 
@@ -110,13 +110,13 @@ class Requests:
         is_send = type(frame) is frames.Send or type(frame) is frames.Publish
         is_ack = type(frame) is frames.Ack
         if is_send:
-            self._sent_s = time.monotonic()
+            self._sent_s = request.started_s
         if self._hold is not None and (frame.id or not is_ack):
             self._hold.cancel()
             self._release_acks()
         if not (is_send or is_ack) or size > UNCOUNTED_BYTES or size > self.caller.request_bytes_max:
             request.run_in_task()
-        elif is_ack and not frame.id and channel.may_hold_acks and time.monotonic() - self._sent_s < ACK_HOLD_S:
+        elif is_ack and not frame.id and channel.may_hold_acks and request.started_s - self._sent_s < ACK_HOLD_S:
             if self._hold is None:
                 self._hold = self.caller.start(self._release_acks_later())
             self._held_acks.append(request)

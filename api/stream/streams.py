@@ -111,7 +111,7 @@ class Streams:
                 del self._callers[identity_of(caller.grant, caller.reservation)]
 
     def shared_by(self, request: web.Request, grant: Grant) -> Shared:
-        """Return the caller of an authenticated upgrade request, with its batches and pools."""
+        """Return the caller of an authenticated upgrade request, with its requests and pools."""
         reservation = reservation_of(request).sibling()
         reservation.transfer_to(grant.owner or reservation_of(request).address)
         identity = identity_of(grant, reservation)

@@ -130,6 +130,8 @@ class ShardClient(ControlClient):
         self._last_leader: Leader | None = None
         self._merging = Merging()
         self._deadlines = Deadlines(self._time_out)
+        self._latest: tuple[int, dict[Request, None]] | None = None
+        """The timeout and the deadline of the latest request, until the flush that follows it."""
         self._release_tasks: set[asyncio.Task[None]] = set()
         self._route_release = route
 
@@ -189,13 +191,15 @@ class ShardClient(ControlClient):
         change. `waiter` later gets the reply, or a `ClusterError` if there is none within `timeout_ms`, plus the
         `wait_ms` of a long poll.
         """
-        self._raise_if_unavailable()
-        request = Request(operation, block, waiter, self.links.shard)
+        latest = self._latest
+        if latest is None or latest[0] != timeout_ms:
+            self._raise_if_unavailable()
+            latest = self._latest = timeout_ms, self._deadlines.bucket(timeout_ms / 1000)
+            self._schedule_flush()
+        request = Request(operation, block, waiter, self.links.shard, latest[1])
         if not self._merging.add(request):
             self._begin([request], operation, block)
-        request.deadline = self._deadlines.add(request, timeout_ms / 1000)
-        if not self._flushing:
-            self._schedule_flush()
+        request.deadline[request] = None
         return request
 
     def cancel(self, request: Request) -> None:
@@ -209,7 +213,7 @@ class ShardClient(ControlClient):
     def _end(self, request: Request) -> Waiter | None:
         """Detach a request from its deadline and its waiter. Return the waiter, unless the request has ended before."""
         waiter, request.waiter = request.waiter, None
-        if waiter is not None and request.deadline is not None:
+        if waiter is not None:
             del request.deadline[request]
         return waiter
 
@@ -219,7 +223,8 @@ class ShardClient(ControlClient):
         wait_ms = 0 if request.merge_key or request.is_in_wait else wait_ms_of(request.operation)
         if wait_ms:  # if the queue's default applies, assume the longest allowed wait
             request.is_in_wait = True
-            request.deadline = self._deadlines.add(request, (wait_ms if wait_ms > 0 else WAIT_MS_MAX) / 1000)
+            request.deadline = self._deadlines.bucket((wait_ms if wait_ms > 0 else WAIT_MS_MAX) / 1000)
+            request.deadline[request] = None
         else:
             self._fail_request(request, TIMED_OUT)
             self._abandon_if_last(request, was_cancelled=False)
@@ -313,6 +318,7 @@ class ShardClient(ControlClient):
         self._fail_all(self._no_majority)
 
     def _fail_all(self, detail: str) -> None:
+        self._latest = None
         for call in list(self._calls.values()):
             self._fail(call, detail)
         unsent = self._merging.waiting
@@ -330,18 +336,21 @@ class ShardClient(ControlClient):
     def _flush(self) -> None:
         """Send the queued operations, in one frame if they fit. Without a leader they stay queued."""
         self._flushing = False
+        self._latest = None
         leader = self.links.leader
-        if leader is None:
-            return
-        for requests in self._merging.take():
-            self._begin(requests, *merge(requests))
+        if leader is not None:
+            for requests in self._merging.take():
+                self._begin(requests, *merge(requests))
+            calls, self._unsent = self._unsent, []
+            self._send(calls, leader)
+
+    def _send(self, calls: list[_Call], leader: Leader) -> None:
         connection = leader.connection
         parts: list[bytes] = []
         size = 0
-        if self._unsent and self._answered_below >= self._forgotten_below + FORGET_AFTER:
+        if calls and self._answered_below >= self._forgotten_below + FORGET_AFTER:
             self._forgotten_below = self._answered_below
             parts.append(encode_item(self._session, 0, Forget(self._answered_below)))
-        calls, self._unsent = self._unsent, []
         for call in calls:
             if call.seq not in self._calls:
                 continue

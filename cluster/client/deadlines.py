@@ -14,15 +14,14 @@ class Deadlines[T]:
         self._expire = expire
         self._buckets: dict[int, dict[T, None]] = {}
 
-    def add(self, waiter: T, timeout_s: float) -> dict[T, None]:
-        """Set a deadline for `waiter`. Return its bucket, from which the caller deletes the waiter when it is done."""
+    def bucket(self, timeout_s: float) -> dict[T, None]:
+        """Return the waiters that expire after `timeout_s`. The caller adds one, and deletes it when it is done."""
         loop = asyncio.get_running_loop()
         number = int((loop.time() + timeout_s) / GRANULARITY_S) + 1
         bucket = self._buckets.get(number)
         if bucket is None:
             bucket = self._buckets[number] = {}
             loop.call_at(number * GRANULARITY_S, self._expire_bucket, number)
-        bucket[waiter] = None
         return bucket
 
     def _expire_bucket(self, number: int) -> None:

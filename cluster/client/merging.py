@@ -71,6 +71,8 @@ class Request(msgspec.Struct, eq=False):
     waiter: Waiter | None
     """None once the request has ended, or was cancelled."""
     shard: int
+    deadline: dict[Request, None]
+    """Its bucket in `Deadlines`."""
     inner: Any = None
     """The operation without its idempotency key."""
     messages: int = 0
@@ -78,8 +80,6 @@ class Request(msgspec.Struct, eq=False):
     """None if the request runs alone."""
     seq: int = 0
     """The id of the operation that carries it; 0 while it is in a merge queue."""
-    deadline: dict[Request, None] | None = None
-    """Its bucket in `Deadlines`."""
     is_in_wait: bool = False
     """Whether its timeout has passed, and its deadline is now the end of its long poll."""
 
@@ -141,7 +141,7 @@ class Merging:
         while waiting:
             request = waiting[0]
             waiter = request.waiter
-            if waiter is not None and not (isinstance(waiter, asyncio.Future) and waiter.cancelled()):
+            if waiter is not None and not (type(waiter) is asyncio.Future and waiter.cancelled()):
                 inner = request.inner
                 if type(inner) is Ack:
                     for claim in inner.claims:
@@ -198,23 +198,21 @@ def merge(requests: list[Request]) -> tuple[Operation, bytes]:
     if type(first) is Ack:
         return Ack(first.queue, _joined_claims(requests), first.late), b""
     keys: list[SendKey] = []
-    count = 0
-    for request in requests:
-        if type(keyed := request.operation) is Keyed:
-            keys.append(SendKey(count, request.messages, keyed.key, keyed.fingerprint, keyed.owner))
-        count += request.messages
-    if type(first) is Publish:
-        publish = combine([request.inner for request in requests], keys)
-        return publish, _join_forms(requests) if first.enveloped else _join(requests)
     runs: list[Run] = []
     counted: list[int] = []
     count = 0
     for request in requests:
-        send = request.inner
-        if runs or send.runs:
-            append_runs(runs, count, send.runs, send.count)
-        counted += send.counted
-        count += send.count
+        each = request.inner
+        if type(keyed := request.operation) is Keyed:
+            keys.append(SendKey(count, each.count, keyed.key, keyed.fingerprint, keyed.owner))
+        if type(each) is Send:
+            if runs or each.runs:
+                append_runs(runs, count, each.runs, each.count)
+            counted += each.counted
+        count += each.count
+    if type(first) is Publish:
+        publish = combine([request.inner for request in requests], keys)
+        return publish, _join_forms(requests) if first.enveloped else _join(requests)
     return Send(first.queue, count, runs, counted, first.dedup_window_ms, keys, first.sender), _join(requests)
 
 

@@ -19,7 +19,7 @@ from trimaran.cluster.audit import AuditLog, ChangeRecord
 from trimaran.cluster.client.client import ShardClient, _Call
 from trimaran.cluster.client.control import ShardDigest
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.merging import Merging, Request, Waiter, merge
+from trimaran.cluster.client.merging import Merging, Request, Waiter
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.problems import Finding
@@ -60,18 +60,15 @@ class Relay(ShardClient):
         super().__init__("n1", "")
         self._fake, self._merging = fake, fake._merging
         self._sending: dict[int, asyncio.Task[None]] = {}
+        self.links = SimpleNamespace(leader=fake, shard=0)
 
     def _raise_if_unavailable(self) -> None:
         pass
 
-    def _flush(self) -> None:
-        self._flushing = False
-        for requests in self._merging.take():
-            self._begin(requests, *merge(requests))
-        calls, self._unsent = self._unsent, []
-        self._sending |= {call.seq: asyncio.create_task(self._send(call)) for call in calls if call.seq in self._calls}
+    def _send(self, calls: list[_Call], leader: object) -> None:
+        self._sending |= {call.seq: asyncio.create_task(self._ask(call)) for call in calls if call.seq in self._calls}
 
-    async def _send(self, call: _Call) -> None:
+    async def _ask(self, call: _Call) -> None:
         try:
             reply = await self._fake.submit(call.operation, bytes(block_of(call.item)), timeout_ms=10_000)
         except Exception as error:
