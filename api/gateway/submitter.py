@@ -49,7 +49,7 @@ from trimaran.storage.replaced import REPLACING
 from trimaran.storage.rights import Need, Right
 
 _KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
-_NAME_FIELDS = {each: each.traits.scope.field for each in (Send, Publish, Receive, Ack)}
+_NAME_FIELDS: dict[type, str] = {each: each.traits.scope.field for each in (Send, Publish, Receive, Ack)}
 """The frequent operations, each with the only field on which its rights depend."""
 _WITH_ACTOR = frozenset(each for each in get_args(ClientOperation) if "actor" in each.__struct_fields__)
 

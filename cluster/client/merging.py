@@ -141,7 +141,7 @@ class Merging:
         while waiting:
             request = waiting[0]
             waiter = request.waiter
-            if waiter is not None and not (type(waiter) is asyncio.Future and waiter.cancelled()):
+            if waiter is not None and not (isinstance(waiter, asyncio.Future) and waiter.cancelled()):
                 inner = request.inner
                 if type(inner) is Ack:
                     for claim in inner.claims:

@@ -3,6 +3,7 @@
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from msgspec.structs import astuple
 
 from trimaran.api.gateway.receipts import read_receipt, read_receipts, receipt
 from trimaran.storage.limits import ID_END
@@ -18,7 +19,7 @@ RUNS = st.builds(
 
 def test_receipts_of_one_lease_are_merged_into_one_claim() -> None:
     texts = [receipt(n, 77) for n in (1, 2, 3)] + [receipt(9, 77), "forged", receipt(10, 5)]
-    known, rounds = read_receipts(texts)
+    known, rounds, _ = astuple(read_receipts(texts))
     assert rounds == [[Claim(77, 1, 3), Claim(77, 9, 1), Claim(5, 10, 1)]]
     assert known == [(1, 77), (2, 77), (3, 77), (9, 77), None, (10, 5)]
     assert read_receipts(texts[:3]).rounds == [[Claim(77, 1, 3)]]

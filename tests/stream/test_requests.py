@@ -10,7 +10,7 @@ from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.validated_requests import ask, send
 from tests.stream.peer import JSON, MSGPACK, TIMEOUT_S, bodies, connect, counts, receipts, streams_of
 from tests.waiting import eventually
-from trimaran.api.stream import batches
+from trimaran.api.stream import starting
 from trimaran.api.stream.frames import FEATURES, LIMITS
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
@@ -203,8 +203,8 @@ async def test_stream_ack_without_an_id_waits_for_a_send_unless_it_frees_a_messa
     node: Gateway, monkeypatch: pytest.MonkeyPatch, settings: dict, is_held: bool, is_released_by_send: bool
 ) -> None:
     elapsed = asyncio.Event()
-    monkeypatch.setattr(batches, "ACK_HOLD_S", 3600)
-    monkeypatch.setattr(batches, "asyncio", SimpleNamespace(sleep=lambda _: elapsed.wait()))
+    monkeypatch.setattr(starting, "ACK_HOLD_S", 3600)
+    monkeypatch.setattr(starting, "asyncio", SimpleNamespace(sleep=lambda _: elapsed.wait()))
     await ask(node, "PUT", "/v1/queues/q", settings)
     async with connect(node) as peer:
         await peer.subscribe(1, "q")

@@ -221,14 +221,14 @@ def _settle(params: AcksIn | NacksIn | ExtendsIn, place: str) -> list[_Step]:
     check_queue(params.queue, f"{place}.queue")
     if isinstance(params, NacksIn):
         check_nack(params, place)
-    known, rounds = read_receipts(params.receipts)
+    parsed = read_receipts(params.receipts)
     positions: dict[tuple[int, int], int] = {}
-    for position, pair in enumerate(known):
+    for position, pair in enumerate(parsed.known):
         if pair is None:
             field = f"{place}.receipts[{position}]"
             raise invalid(field, "not a valid receipt", "Send the receipt exactly as it was received.")
         positions.setdefault(pair, position)
-    return [_Step(_operation(params, claims), place, positions) for claims in rounds]
+    return [_Step(_operation(params, claims), place, positions) for claims in parsed.rounds]
 
 
 def _operation(params: AcksIn | NacksIn | ExtendsIn, claims: list[Claim]) -> Ack | Nack | Extend:
