@@ -110,8 +110,9 @@ async def test_unread_response_stays_reserved_and_delays_the_next_request(node: 
         await served(node, asked)
     wire = Wire(node, "127.0.0.1")
     await idle()
-    wire.protocol.data_received(receive)
-    wire.protocol.pause_writing()
+    async with node.client._sent:  # the fake cluster responds only after this block
+        wire.protocol.data_received(receive)
+        wire.protocol.pause_writing()
     await wire.say([b"", receive])
     assert (wire._written.count(b"200 OK"), node.budget.held > len(TEXT)) == (1, True)
     if is_read:
