@@ -109,7 +109,7 @@ class Submitter:
         self._allowed: dict[type, str] = {}
         """The name for which each of `_NAME_FIELDS` was last allowed. A grant never changes."""
         self._authorized: tuple[object, Any] = None, None
-        """The operation of the latest part, and its result from `authorize`. Most sends equal the one before."""
+        """The operation of the latest part, and its result from `authorize`. Most sends share one operation."""
         self._errors = errors
         self.client = app[CLIENT]
         self._keys = app[KEYS]
@@ -182,7 +182,7 @@ class Submitter:
         grant = self._grant
         key = part.key
         plain, operation = self._authorized
-        if part.operation != plain:
+        if part.operation is not plain:
             if grant.throttle is not None and grant.is_rate_limited(part.name):
                 return None
             operation = self.authorize(part.operation)

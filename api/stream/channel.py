@@ -282,7 +282,8 @@ class Channel(asyncio.Protocol, ABC):
         """Send a frame at the end of this event-loop iteration."""
         if self.is_open:
             self._unsent.append((kind, frame_id, payload))
-            self._schedule_flush()
+            if not self._is_flush_due:
+                self._schedule_flush()
 
     def _schedule_flush(self) -> None:
         if not self._is_flush_due:

@@ -125,17 +125,21 @@ def part_of(
     key: RequestKey | None = None,
 ) -> Part | None:
     """Return a request's messages as a part, or None if they are too many. Raises `Problem`."""
+    if len(batch) == 1 and not has_options(batch[0]):  # the common case
+        message = encode_message(batch[0], "$", getattr(batch[0], "routing_key", ""), trace)
+        return Part(queue, _send_one(queue), encode_block((message,)), key)
     if len(batch) > REQUEST_MESSAGES_MAX:
         return None
-    if len(batch) == 1 and not has_options(batch[0]):  # the common case
-        encoded = [encode_message(batch[0], "$", getattr(batch[0], "routing_key", ""), trace)]
-        runs = []
-    else:
-        places = _places("$", len(batch))  # an invalid request gets its exact error in `send`
-        encoded = _encode_all(batch, places, trace)
-        if (runs := read_runs(batch, places)) and len(batch) > 1:
-            check_distinct([(queue, message) for message in batch], "$.messages")
-    return Part(queue, Send(queue, len(batch), runs), encode_block(encoded), key)
+    places = _places("$", len(batch))  # an invalid request gets its exact error in `send`
+    block = encode_block(_encode_all(batch, places, trace))
+    if (runs := read_runs(batch, places)) and len(batch) > 1:
+        check_distinct([(queue, message) for message in batch], "$.messages")
+    return Part(queue, Send(queue, len(batch), runs), block, key)
+
+
+@lru_cache(maxsize=256)
+def _send_one(queue: str) -> Send:
+    return Send(queue, 1)
 
 
 def parse_send(body: bytes, form: str) -> SendIn | PackedSendIn:
