@@ -65,6 +65,9 @@ class Relay(ShardClient):
     def _raise_if_unavailable(self) -> None:
         pass
 
+    def _time_out(self, request: Request) -> None:
+        """Do nothing, because the fake client ignores timeouts."""
+
     def _send(self, calls: list[_Call], leader: object) -> None:
         self._sending |= {call.seq: asyncio.create_task(self._ask(call)) for call in calls if call.seq in self._calls}
 

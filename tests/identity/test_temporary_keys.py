@@ -169,7 +169,7 @@ async def test_idempotency_key_is_scoped_to_the_holder(site):
     assert sent[0] == sent[1] != sent[2]
 
 
-async def test_processes_of_one_holder_share_a_batch_with_the_same_idempotency_scope(site):
+async def test_merged_sends_keep_the_idempotency_scope_of_each_holder(site):
     keys = await two_holders(site)
 
     def send(key, name):
@@ -179,7 +179,7 @@ async def test_processes_of_one_holder_share_a_batch_with_the_same_idempotency_s
         await served(site.node, send(key, "warm"))
     site.node.client.asked.clear()
     batched = await together(site.node, [send(key, name) for key, name in zip(keys, "xyx", strict=True)])
-    assert [each.count for each in site.node.client.asked if isinstance(each, Send)] == [2, 1]
+    assert [each.count for each in site.node.client.asked if isinstance(each, Send)] == [3]
     for key, name, wire in zip((keys[1], keys[0], keys[2]), "xyx", batched, strict=True):
         [alone] = await together(site.node, [wires.with_headers(send(key, name), "X-Other-Shape: 1")])
         assert wires.document(alone) == wires.document(wire)

@@ -49,6 +49,15 @@ async def test_traces_show_stream_requests_and_the_wait_of_pushed_messages() -> 
     assert refused.attributes["error.type"] == "queue-not-found"
 
 
+async def test_traces_have_one_span_for_untraced_requests_that_arrive_together() -> None:
+    async with traced(100) as (node, recorded), connect(node) as peer:
+        for _ in range(2):
+            await peer.write(*(["send", number, "orders", {"body": "a"}] for number in (1, 2, 3)))
+            for number in (1, 2, 3):
+                await peer.take(number, "ok")
+    assert [span.name for span in recorded.take()].count("STREAM send") == 2
+
+
 @pytest.mark.slow
 async def test_console_shows_open_streams_and_subscriptions(node: Gateway) -> None:
     async with connect(node) as peer:
