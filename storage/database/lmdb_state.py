@@ -9,7 +9,7 @@ at the next one, so the whole store must stop after the first error of any kind.
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import islice
 from pathlib import Path
 
@@ -35,13 +35,11 @@ from trimaran.storage.database.lmdb_tables import (
     put_format,
     used_bytes,
 )
+from trimaran.storage.database.record_cache import RecordCache
 from trimaran.storage.keys import LANE_TIMERS, LEVEL_KEY, TIMER_KEYS
 from trimaran.storage.levels import decode_level
 from trimaran.storage.log.preallocation import is_disk_full
 from trimaran.storage.log.recovery import Checkpoint
-
-HOT = frozenset(b"mns")
-"""Key prefixes of the records that almost every entry reads and writes: the shard, queues and sessions."""
 
 EXPIRING = (APPENDED, b"K", b"R", b"v", LANE_TIMERS + TIMER_KEYS)
 """Key prefixes of the records that belong to idempotency keys and dedup ids.
@@ -133,6 +131,8 @@ class LmdbState:
         the index covers only the database keys that sort before `_first_unindexed_key`.
         """
         self._first_unindexed_key = APPENDED
+        self.records = RecordCache(self._load, self._write)
+        """The value of each key, or None."""
         try:
             self.checkpoint = get_checkpoint(self._txn, self.tables)
             """The description of the log stored with the last checkpoint."""
@@ -141,8 +141,6 @@ class LmdbState:
             raise
         self.changes = 0
         """Number of records written since the last checkpoint."""
-        self._hot: dict[bytes, bytes] = {}
-        """Write-back cache of hot records. It is flushed before any ordered lookup that could see them."""
         self._expired_keys: list[bytes] = []
         self.page_bytes = self._txn.stat(self._state)["psize"]
         self.reserved_bytes = 0
@@ -158,7 +156,7 @@ class LmdbState:
 
         Only the records' keys are read, so a damaged value causes no error here.
         """
-        cursor = self._txn.cursor(db=self._state)
+        cursor = self._cursor(APPENDED)
         remaining = cursor.iternext(values=False) if seek(cursor, self._first_unindexed_key) else ()
         stored_keys = list(map(bytes, islice(remaining, INDEX_STEP_KEYS + 1)))
         if len(stored_keys) > INDEX_STEP_KEYS:
@@ -171,7 +169,8 @@ class LmdbState:
 
     @property
     def transaction(self) -> Transaction:
-        """The open transaction."""
+        """The open transaction, with all changes."""
+        self.records.empty()
         return self._txn
 
     @property
@@ -184,35 +183,25 @@ class LmdbState:
         """Size of the pages in use. The other pages will be reused."""
         return used_bytes(self._txn, self._state)
 
-    def get(self, key: bytes) -> bytes | None:
-        """Return the value of `key`, or None."""
-        found = self._hot.get(key)
-        if found is not None:
-            return found
-        if not 0 < len(key) <= KEY_BYTES_MAX:
-            return None
-        stored = self._txn.get(key, None, self._state)
+    def _load(self, key: bytes) -> bytes | None:
+        stored = self._txn.get(key, None, self._state) if 0 < len(key) <= KEY_BYTES_MAX else None
         return None if stored is None else self._decode(key, stored)
+
+    def _write(self, records: Mapping[bytes, bytes]) -> None:
+        self._txn.cursor(db=self._state).putmulti([(key, self._encode(key, value)) for key, value in records.items()])
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set the value of `key`."""
         assert 0 < len(key) <= KEY_BYTES_MAX, "the key is empty or too long"
-        if key[0] in HOT:
-            if key not in self._hot:
-                self.changes += 1
-            self._hot[key] = value
-            return
-        if key < APPENDED:
-            self._txn.put(key, self._encode(key, value), db=self._state)
-        elif self._txn.replace(key, self._encode(key, value), self._state) is None and key < self._first_unindexed_key:
+        if APPENDED <= key < self._first_unindexed_key and self.records[key] is None:
             self.key_index.add((key,))
-        self.changes += 1
+        self.changes += self.records.put(key, value)
 
     def delete(self, key: bytes) -> None:
         """Delete `key`. A missing key is not an error."""
         if 0 < len(key) <= KEY_BYTES_MAX:
-            self._hot.pop(key, None)
-            if not self._txn.delete(key, db=self._state):
+            was_unwritten = self.records.discard(key)
+            if not (self._txn.delete(key, db=self._state) or was_unwritten):
                 self._check_absence(self._txn.cursor(db=self._state), key)
             elif APPENDED <= key < self._first_unindexed_key:
                 self.key_index.remove(key)
@@ -245,8 +234,7 @@ class LmdbState:
             record = self._record(cursor, prefix) if cursor.next() else None
 
     def _cursor(self, prefix: bytes) -> Cursor:
-        if self._hot and (not prefix or prefix[0] in HOT):
-            self._write_hot()
+        self.records.write_back(prefix)
         return self._txn.cursor(db=self._state)
 
     def _record(self, cursor: Cursor, prefix: bytes) -> tuple[bytes, bytes] | None:
@@ -266,16 +254,12 @@ class LmdbState:
             if bytes(cursor.key()) >= key:
                 raise _out_of_order(key)
 
-    def _write_hot(self) -> None:
-        for key, value in self._hot.items():
-            self._txn.put(key, self._encode(key, value), db=self._state)
-        self._hot.clear()
-
     def write_checkpoint(self, checkpoint: Checkpoint) -> None:
         """Make all changes durable, together with `checkpoint` and the store format of the current level."""
-        self._write_hot()
+        level = decode_level(self.records[LEVEL_KEY])
+        self.records.empty()  # later reads verify what the database really holds
         put_checkpoint(self._txn, self.tables, checkpoint)
-        put_format(self._txn, self.tables, format_of(decode_level(self.get(LEVEL_KEY))))
+        put_format(self._txn, self.tables, format_of(level))
         self._txn.commit()
         self._txn = self.tables.env.begin(write=True, buffers=True)
         self.checkpoint = checkpoint

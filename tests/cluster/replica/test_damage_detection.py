@@ -119,7 +119,6 @@ def test_damage_found_between_ticks_is_repaired(cluster: DiskCluster, key: bytes
     store = cluster.lifecycles[wrong].store
     assert store is not None
     state = store._state
-    state._hot.pop(key, None)
     state.transaction.put(key, b"nonsense", db=state.tables.state)
     cluster.replicas[wrong].report()
     cluster.lifecycles[wrong].measure(ProcessMetrics(), [])
