@@ -172,8 +172,8 @@ class EntryResult(NamedTuple):
     applied: list[Applied]
     more_ready: set[str]
     ended: dict[str, list[range]]
-    timer_ms: float
-    """The earliest due time of the timers that the entry set; inf if it set none."""
+    due_ms: float
+    """The earliest due time of the timers that the entry set, or 0 if it left messages to index; otherwise inf."""
     is_upgrade: bool
     """Whether the entry has changed the level or the migration record."""
     deleted: list[str]
@@ -200,7 +200,7 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> EntryResult:
         applied,
         work.more_ready,
         work.ended,
-        work.timer_ms,
+        work.due_ms,
         work.is_upgrade,
         work.deleted,
         work.is_placement_changed,

@@ -45,12 +45,12 @@ class GatewayRequest(msgspec.Struct, eq=False):
     """For a publish whose targets have been filled in: the original request."""
     is_damaged: bool = False
     """Whether a message in the request does not match its checksum."""
+    receive: Receive | None = None
+    """The operation if it is a receive."""
 
-    @property
-    def receive(self) -> Receive | None:
-        """The operation if it is a receive, otherwise None."""
-        inner = self.operation.inner
-        return inner if type(inner) is Receive else None
+    def __post_init__(self) -> None:
+        if type(inner := self.operation.inner) is Receive:
+            self.receive = inner
 
     @property
     def key(self) -> bytes:

@@ -408,9 +408,9 @@ class Leadership:
         self.receives.recheck_queues(result.more_ready)
         if result.ended and self.completion_waiters:
             self._reads.add_all(self.completion_waiters.pop_completed(result.ended))
-        if index not in self._data_entries or self._indexing.is_due:
+        if index not in self._data_entries:
             self._scheduled_work.invalidate()
-        self._scheduled_work.timer_set(result.timer_ms)
+        self._scheduled_work.work_added(result.due_ms)
         self._data_entries.discard(index)
         self._costly.applied(index)
         proposal = self._proposals.pop(index, None)

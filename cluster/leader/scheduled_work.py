@@ -52,10 +52,10 @@ class ScheduledWork:
         """Drop the cached due time, because an entry was applied."""
         self._next_ms = None
 
-    def timer_set(self, due_ms: float) -> None:
-        """Update the cached due time for a new timer. While timers are running, it is recomputed when they finish."""
-        if self._next_ms is not None and due_ms < self._next_ms and not self._running_timers:
-            self._next_ms = due_ms
+    def work_added(self, due_ms: float) -> None:
+        """Drop the cached due time if an entry has added earlier work."""
+        if self._next_ms is not None and due_ms < self._next_ms:
+            self._next_ms = None
 
     def dead_letter(self, nack: Nack) -> None:
         """Schedule corrupt messages to be dead-lettered.

@@ -98,17 +98,21 @@ class LeaderRole:
             self._replication.replicate(self._snapshot_sources, self._log.commit_index, self._monotonic())
 
     def replicate_to_majority(self) -> None:
-        """Send the new entries only to as many followers as are needed for a majority.
+        """On the leader, send the new entries only to as many followers as are needed for a majority.
 
-        The caller must call `replicate` within `Tuning.defer_s`, so that the other followers get the entries too.
+        The other followers get them from `replicate`, which must be called by `stalled_at_s`.
         """
-        if self._core.is_leader:
-            voters = self._core.voters
-            now_s = self._monotonic()
-            # The follower with the longest log wins the next election, so it must be one that can lead.
-            candidates = (voters & self._connected) - self.damaged_replicas - self.full_replicas
-            needed = self._replication.fastest(candidates, len(voters) // 2, now_s)
-            self._replication.replicate(self._snapshot_sources, self._log.commit_index, now_s, needed)
+        voters = self._core.voters
+        now_s = self._monotonic()
+        # The follower with the longest log wins the next election, so it must be one that can lead.
+        candidates = (voters & self._connected) - self.damaged_replicas - self.full_replicas
+        needed = self._replication.fastest(candidates, len(voters) // 2, now_s)
+        self._replication.replicate(self._snapshot_sources, self._log.commit_index, now_s, needed)
+
+    @property
+    def stalled_at_s(self) -> float:
+        """The time at which a commit has waited too long for the followers that `replicate_to_majority` chose."""
+        return self._replication.stalled_at_s
 
     def _snapshot_sources(self, name: str) -> list[str]:
         """Return the replicas from which `name` can fetch a snapshot: caught-up followers first, the leader last."""

@@ -103,8 +103,11 @@ class Log:
         """Adopt the leader's commit index, but only up to `verified_index`, where both logs are known to match."""
         self.commit_index = max(self.commit_index, min(leader_commit_index, verified_index))
 
-    def apply_committed(self) -> None:
-        """Apply committed entries until the tick's limit on entries, bytes or time is reached, or a mark is applied."""
+    def apply_committed(self, *, only_operations: bool = False) -> None:
+        """Apply committed entries until the tick's limit on entries, bytes or time is reached, or a mark is applied.
+
+        With `only_operations`, stop before marks and before Raft's own entries, which need a full tick.
+        """
         if self.is_indexing:
             self.is_indexing = not self.journal.index_keys()
             return
@@ -112,11 +115,11 @@ class Log:
         payload_bytes = 0
         deadline_s = self._monotonic() + self._tuning.apply_s
         last = min(self.commit_index, index + self._tuning.apply_entries)
-        if index == last:
-            return
         while index < last and payload_bytes < self._tuning.apply_bytes:
+            entry = self.journal.entry(index + 1)
+            if only_operations and entry.payload[0] != ENTRY_KIND:
+                break
             index += 1
-            entry = self.journal.entry(index)
             payload_bytes += len(entry.payload)
             if self._started_term:
                 start = TermStart(index - 1, self._started_term, self.journal.fingerprint(index))
@@ -135,7 +138,8 @@ class Log:
             # Checked last, so that at least one entry is applied even if the process was descheduled before the loop.
             if self._monotonic() > deadline_s:
                 break
-        self.journal.set_applied(index, entry.term)
+        if payload_bytes:
+            self.journal.set_applied(index, self.journal.term(index))
 
     def compact(self, floors: Iterable[int], *, is_low_on_space: bool) -> None:
         """Release the entries that no replica is expected to need.

@@ -38,6 +38,11 @@ class Replication:
         self._retention = retention
         self._term = 0
         self.followers: dict[str, Progress] = {}
+        self.stalled_at_s = inf
+        """While entries are deferred and uncommitted: `Tuning.defer_s` after the commit index last advanced."""
+        self._commit_index = 0
+        self._undeferred_bytes = 0
+        """The journal's `appended_bytes` when entries were last sent to all followers."""
 
     def start(self, term: int, others: Iterable[str]) -> None:
         """Start replicating to `others` in `term`."""
@@ -110,8 +115,10 @@ class Replication:
         """Return the `count` candidates with the highest match index. The earlier acknowledgement breaks a tie.
 
         Return None if too few have responded to a message of the last `Tuning.defer_s`. Entries are then rare or
-        round trips long, so a batch would save nothing.
+        round trips long, so a batch would save nothing. Return None too if the batch has reached its size.
         """
+        if self._journal.appended_bytes - self._undeferred_bytes > self._tuning.defer_bytes:
+            return None
         since_s = now_s - self._tuning.defer_s
         ranked = [
             (-follower.match_index, follower.last_ack_s, name)
@@ -129,6 +136,13 @@ class Replication:
         the entries for all other followers are deferred.
         """
         tuning = self._tuning
+        if needed is None:
+            self._undeferred_bytes = self._journal.appended_bytes
+        if needed is None or commit_index == self._journal.last_index:
+            self.stalled_at_s = inf
+        elif commit_index != self._commit_index or self.stalled_at_s == inf:
+            self.stalled_at_s = now_s + tuning.defer_s
+        self._commit_index = commit_index
         for name, follower in self.followers.items():
             if name not in self._connected:
                 continue

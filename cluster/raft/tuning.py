@@ -55,13 +55,16 @@ class Tuning:
     costs each replica a tick and an fsync, however small it is.
     """
 
-    defer_s: float = 0.01
-    """How long a leader's short ticks may defer work: reports, and replication to the followers that a commit does not
-    need. A commit therefore waits at most this long for a stalled follower before the others get the entry.
+    housekeeping_s: float = 0.05
+    """How long short ticks may defer a full tick, and with it reports, a follower's applying, and replication to the
+    followers that a commit does not need. A new leader first applies the deferred entries, which delays a failover.
     """
 
-    follower_defer_s: float = 0.05
-    """How long a follower may defer applying. A new leader first applies these entries, which delays a failover."""
+    defer_s: float = 0.01
+    """How long a commit may wait for a stalled follower before the other followers get the entry."""
+
+    defer_bytes: int = 512 * 1024
+    """Payload that may be held back for a follower. A larger batch would save nothing, and block both replicas."""
 
     follower_defer_entries: int = 4
     """A follower postpones applying committed entries, but only until this number of entries is waiting.

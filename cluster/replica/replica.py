@@ -12,9 +12,7 @@ pending. `cluster.replica_process.ticks` chooses which method to call.
 
 `short_tick`
     Runs on a leader when requests or acknowledgements have arrived, and on a follower when log entries have arrived. It
-    does only the work that clients are waiting for. A full `tick` does the rest within `Tuning.defer_s` on a leader, or
-    within `Tuning.follower_defer_s` on a follower. Under load most ticks are short, which saves about a sixth of the
-    cluster's CPU time.
+    does only the work that clients are waiting for. A full `tick` does the rest within `Tuning.housekeeping_s`.
 
 `response_tick`
     Runs on a leader before `tick` or `short_tick`, if an entry can be committed while further requests are waiting for
@@ -94,6 +92,8 @@ class Replica:
         self._appends = 0
         """Number of events in the inbox that only append to the log. A short tick can handle those."""
         self._polled_s = -inf
+        self._housekeeping_due_s = inf
+        """When a full tick must do the work that short ticks have deferred."""
 
     # --- events from other replicas -----------------------------------------------------------------------------------
 
@@ -125,6 +125,7 @@ class Replica:
         """Do all work that is due, and make it durable. After an exception, this replica must be replaced."""
         parts = self.parts
         now_s = self._host.monotonic()
+        self._housekeeping_due_s = inf
         # Send the responses that the previous tick held back because it changed an access key (see `_respond`).
         parts.outcomes.flush()
         with self._transaction:
@@ -176,28 +177,35 @@ class Replica:
     # --- the shortcuts ------------------------------------------------------------------------------------------------
 
     def short_tick(self) -> float:
-        """Do only the work that clients are waiting for. Return the monotonic time at which a full tick is due."""
+        """Do only the work that clients are waiting for.
+
+        Return the monotonic time at which a full tick is due. It replaces the result of the previous short tick.
+        """
         now_s = self._host.monotonic()
         if self._needs_full_tick():
             return now_s
+        if self._housekeeping_due_s == inf:
+            self._housekeeping_due_s = now_s + self._tuning.housekeeping_s
         leadership = self.parts.leadership
         if leadership is None:
             return self._follower_short_tick(now_s)
         return self._leader_short_tick(leadership, now_s)
 
     def _follower_short_tick(self, now_s: float) -> float:
-        """Append and acknowledge the new entries. A later full tick applies them in a batch, which is cheaper."""
+        """Append and acknowledge the new entries. Apply the committed ones in batches, which is cheaper."""
         if not self._inbox:
             return now_s
         with self._transaction:
             self._read_inbox()
-        # If enough entries are waiting to be applied, request the full tick now. This moment, right after an
-        # acknowledgement, is the best time to apply: the leader is busy responding to its clients, so it is not yet
-        # waiting for this replica to acknowledge another entry.
-        unapplied = self.engine.log.commit_index - self.engine.log.applied_index
-        if unapplied >= self._tuning.follower_defer_entries:
-            return now_s
-        return now_s + self._tuning.follower_defer_s
+        # Right after an acknowledgement is the best time to apply: the leader is busy responding to its clients, so it
+        # is not yet waiting for this replica to acknowledge another entry.
+        log = self.engine.log
+        if log.commit_index - log.applied_index >= self._tuning.follower_defer_entries:
+            with self._transaction:
+                log.apply_committed(only_operations=True)
+            if log.commit_index > log.applied_index:
+                return now_s
+        return self._housekeeping_due_s
 
     def _leader_short_tick(self, leadership: Leadership, now_s: float) -> float:
         """Apply the committed entries, respond to their clients, and propose the next entry."""
@@ -209,7 +217,7 @@ class Replica:
                 self._leader_steps.run_short(leadership, now_s)
         if engine.log.commit_index > engine.log.applied_index or not engine.core.is_leader:
             return now_s
-        return min(now_s + self._tuning.defer_s, leadership.next_wakeup())
+        return min(self._housekeeping_due_s, engine.leader_role.stalled_at_s, leadership.next_wakeup())
 
     def response_tick(self) -> bool:
         """On a leader, apply the committed entries and respond to their clients, without proposing a new entry.
@@ -251,7 +259,6 @@ class Replica:
         if not self.engine.receive_now(node, message):
             return False
         parts.track_leader_commit(node, message)
-        parts.update_staleness()
         return True
 
     # --- when the next tick is due ------------------------------------------------------------------------------------

@@ -98,6 +98,7 @@ class Requests:
             return LocalReadResponse(request.number, refusal, b"", 0, None)
         outcome, block = answer(parts.store, request.query)
         outcome = parts.outcomes.calendar.convert(outcome)
+        parts.update_staleness()
         staleness_ms = parts.staleness.milliseconds(parts.host.monotonic())
         return LocalReadResponse(request.number, outcome, block, parts.engine.log.applied_index, staleness_ms)
 

@@ -58,7 +58,10 @@ class TickScheduler:
         """Whether the event loop already has a callback that will run a tick."""
         self._full_tick_s = -inf
         """Monotonic time at which a full tick is due. No short tick starts at or after this time."""
+        self._wakeup_s = -inf
+        """The time for which the last full tick has scheduled the next one. Short ticks may ask for an earlier time."""
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_s = inf
         self._paused_until_s = -inf
         self._is_stopped = False
 
@@ -77,11 +80,12 @@ class TickScheduler:
         elif not self._is_scheduled and replica.has_work:
             self._any_tick_soon()
         # A heartbeat that `receive_now` has handled postpones the election timeout, so the tick timer may now fire too
-        # early. The timer is not reset, because one needless tick is cheaper than a new timer for every heartbeat.
+        # early. One needless tick is cheaper than computing the next wakeup for every heartbeat.
 
     def tick_soon(self) -> None:
         """Schedule a full tick for the end of this event-loop iteration."""
         self._full_tick_s = -inf
+        self._wakeup_s = -inf
         self._any_tick_soon()
 
     def tick_by(self, due_s: float) -> None:
@@ -98,16 +102,24 @@ class TickScheduler:
             asyncio.get_running_loop().call_soon(self._run_unless_paused)
 
     def _full_tick_at(self, due_s: float) -> None:
-        """Set the timer for the next full tick, and cancel any previous timer."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        """Set the time of the next full tick. A timer that is now too early is kept: most entries move this time."""
         self._full_tick_s = due_s
-        delay_s = due_s - time.monotonic()
-        if delay_s <= 0:
+        if due_s < self._timer_s:
+            if self._timer is not None:
+                self._timer.cancel()
+            delay_s = due_s - time.monotonic()
+            if delay_s <= 0:
+                self._on_timer()
+            else:
+                self._timer_s = due_s
+                self._timer = asyncio.get_running_loop().call_later(max(delay_s, TIMER_S), self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer_s = inf
+        if self._full_tick_s < time.monotonic() + TIMER_S:
             self.tick_soon()
         else:
-            self._timer = asyncio.get_running_loop().call_later(max(delay_s, TIMER_S), self.tick_soon)
+            self._full_tick_at(self._full_tick_s)
 
     # --- running ------------------------------------------------------------------------------------------------------
 
@@ -144,7 +156,8 @@ class TickScheduler:
         # Do not set the timer if the hook has requested another full tick with `tick_soon`. Setting the timer would
         # overwrite `_full_tick_s`, and the requested tick would then run as a short tick.
         if not self._is_scheduled:
-            self._full_tick_at(min(self._lifecycle.next_wakeup(), process_due_s))
+            self._wakeup_s = min(self._lifecycle.next_wakeup(), process_due_s)
+            self._full_tick_at(self._wakeup_s)
 
     def _try_short_tick(self) -> bool:
         """Run a short tick unless a full one is due. Return False if a full tick must run in this iteration."""
@@ -161,8 +174,7 @@ class TickScheduler:
         was_slow = ended_s >= begun_s + self._tuning.defer_s
         if due_s <= ended_s and not was_slow:
             return False
-        if due_s < self._full_tick_s:
-            self._full_tick_at(due_s)
+        self._full_tick_at(min(due_s, self._wakeup_s))
         replica = self._lifecycle.replica
         if replica.engine.core.is_leader and replica.has_work:  # a sole voter can commit its new entry right away
             self._any_tick_soon()

@@ -2,6 +2,7 @@
 
 import os
 import time
+from functools import cache
 lazy import ctypes
 
 BOOT_ID_FILE = "/proc/sys/kernel/random/boot_id"
@@ -43,4 +44,9 @@ def is_synchronized() -> bool:
 
 
 def _kernel_state() -> int:
-    return int(ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(TIMEX_BYTES)))
+    return int(_libc().adjtimex(ctypes.create_string_buffer(TIMEX_BYTES)))
+
+
+@cache
+def _libc() -> ctypes.CDLL:
+    return ctypes.CDLL(None)

@@ -244,7 +244,7 @@ class DiskStore(Store):
         if self._guard.failure is not None:
             raise self._guard.stopped_error()
         try:
-            return self._state.records[key]
+            return self._state.get(key)
         except STORAGE_ERRORS as error:
             self._guard.stop_and_raise(error)
 

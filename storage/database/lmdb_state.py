@@ -131,8 +131,9 @@ class LmdbState:
         the index covers only the database keys that sort before `_first_unindexed_key`.
         """
         self._first_unindexed_key = APPENDED
-        self.records = RecordCache(self._load, self._write)
-        """The value of each key, or None."""
+        self._records = RecordCache(self._load, self._write)
+        self.get = self._records.__getitem__
+        """Returns the value of a key, or None."""
         try:
             self.checkpoint = get_checkpoint(self._txn, self.tables)
             """The description of the log stored with the last checkpoint."""
@@ -170,7 +171,7 @@ class LmdbState:
     @property
     def transaction(self) -> Transaction:
         """The open transaction, with all changes."""
-        self.records.empty()
+        self._records.empty()
         return self._txn
 
     @property
@@ -193,14 +194,14 @@ class LmdbState:
     def put(self, key: bytes, value: bytes) -> None:
         """Set the value of `key`."""
         assert 0 < len(key) <= KEY_BYTES_MAX, "the key is empty or too long"
-        if APPENDED <= key < self._first_unindexed_key and self.records[key] is None:
+        if APPENDED <= key < self._first_unindexed_key and self.get(key) is None:
             self.key_index.add((key,))
-        self.changes += self.records.put(key, value)
+        self.changes += self._records.put(key, value)
 
     def delete(self, key: bytes) -> None:
         """Delete `key`. A missing key is not an error."""
         if 0 < len(key) <= KEY_BYTES_MAX:
-            was_unwritten = self.records.discard(key)
+            was_unwritten = self._records.discard(key)
             if not (self._txn.delete(key, db=self._state) or was_unwritten):
                 self._check_absence(self._txn.cursor(db=self._state), key)
             elif APPENDED <= key < self._first_unindexed_key:
@@ -234,7 +235,7 @@ class LmdbState:
             record = self._record(cursor, prefix) if cursor.next() else None
 
     def _cursor(self, prefix: bytes) -> Cursor:
-        self.records.write_back(prefix)
+        self._records.write_back(prefix)
         return self._txn.cursor(db=self._state)
 
     def _record(self, cursor: Cursor, prefix: bytes) -> tuple[bytes, bytes] | None:
@@ -256,8 +257,8 @@ class LmdbState:
 
     def write_checkpoint(self, checkpoint: Checkpoint) -> None:
         """Make all changes durable, together with `checkpoint` and the store format of the current level."""
-        level = decode_level(self.records[LEVEL_KEY])
-        self.records.empty()  # later reads verify what the database really holds
+        level = decode_level(self.get(LEVEL_KEY))
+        self._records.empty()  # later reads verify what the database really holds
         put_checkpoint(self._txn, self.tables, checkpoint)
         put_format(self._txn, self.tables, format_of(level))
         self._txn.commit()

@@ -49,12 +49,13 @@ class LogEndMarker:
 
     def record(self, frame: int, *, sync: bool) -> None:
         """Record that frame number `frame` is durable."""
-        self._is_up_to_date = False
-        with suppress(OSError):
+        try:
             os.pwrite(self._descriptor, _RECORD.pack(frame, ~frame), 0)
             if sync:
                 os.fdatasync(self._descriptor)
             self._is_up_to_date = True
+        except OSError:
+            self._is_up_to_date = False
 
     def start_sync(self) -> bool:
         """Start syncing the marker file in the background. Return whether the marker can be expected to reach the disk.

@@ -99,11 +99,8 @@ class HeldFiles:
 
     def lost(self, paths: Iterable[str] | None = None) -> dict[str, str]:
         """Return the paths that another program has changed, each with "missing", "replaced" or "truncated"."""
-        changes = ((path, self._foreign_change(path)) for path in (list(self.known) if paths is None else paths))
-        # The order of the two membership tests matters, because another thread may be deleting the file in `moving`.
-        # That thread removes the path from `known` first, and from `_moving` afterwards. So if the path has already
-        # left `_moving`, it has left `known` too, and the store's own deletion is not reported.
-        return {path: change for path, change in changes if change and path not in self._moving and path in self.known}
+        paths = list(self.known) if paths is None else paths
+        return {path: change for path in paths if (change := self._foreign_change(path))}
 
     def _foreign_change(self, path: str) -> str:
         if (known := self.known.get(path)) is None:
@@ -111,10 +108,16 @@ class HeldFiles:
         try:
             found = os.stat(path)
         except OSError as error:
-            return "missing" if isinstance(error, FileNotFoundError | NotADirectoryError) else ""
-        if not os.path.samestat(found, known):
-            return "replaced"
-        return "truncated" if found.st_size < known.st_size and path.endswith(SEGMENT_SUFFIX) else ""
+            change = "missing" if isinstance(error, FileNotFoundError | NotADirectoryError) else ""
+        else:
+            if not os.path.samestat(found, known):
+                change = "replaced"
+            else:
+                change = "truncated" if found.st_size < known.st_size and path.endswith(SEGMENT_SUFFIX) else ""
+        # The order of the two membership tests matters, because another thread may be deleting the file in `moving`.
+        # That thread removes the path from `known` first, and from `_moving` afterwards. So if the path has already
+        # left `_moving`, it has left `known` too, and the store's own deletion is not reported.
+        return change if change and path not in self._moving and path in self.known else ""
 
     def check(self, paths: Iterable[str] | None = None) -> None:
         """Raise `StorageFailure` if another program has deleted, replaced or truncated one of the files."""

@@ -112,6 +112,7 @@ def _add(work: UnitOfWork, queue: Queue, receive: Receive) -> FilterIndex | Refu
     work.state.put(keys.filter_key(queue.number, number), records.encode(known))
     if filter_index.is_behind:
         work.state.put(keys.unindexed_key(queue.number, 0), PRESENT)
+        work.due_ms = 0
     subject = keys.filter_subject(queue.number, number)
     work.set_timer(work.now_ms + FILTER_INDEX_WINDOW_MS, keys.TIMER_FILTER, subject)
     return filter_index

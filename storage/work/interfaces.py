@@ -28,7 +28,7 @@ class Work(Protocol):
     more_ready: set[str]
     ended: dict[str, list[range]]
     removed: set[tuple[str, int]] | None
-    timer_ms: float
+    due_ms: float
     turns: dict[bytes, bytes]
     histories: dict[bytes, History]
 

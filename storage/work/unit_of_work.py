@@ -95,8 +95,8 @@ class UnitOfWork:
         self.deleted: list[str] = []
         """Queues that were deleted."""
         self.subscription_changes: list[SubscriptionChange] = []
-        self.timer_ms = inf
-        """The earliest due time of the timers that the entry has set."""
+        self.due_ms = inf
+        """The earliest due time of the work that the entry leaves to the leader: timers, and messages to index."""
         self.turns: dict[bytes, bytes] = {}
         """The keys of the lanes' turns that the entry has read or written."""
         self.is_upgrade = False
@@ -207,7 +207,7 @@ class UnitOfWork:
             lanes.ensure_turn(self, lane, due_ms)
         else:
             self.state.put(keys.timer_key(due_ms, kind, subject), PRESENT)
-            self.timer_ms = min(self.timer_ms, due_ms)
+            self.due_ms = min(self.due_ms, due_ms)
 
     def cancel_timer(self, due_ms: int, kind: bytes, subject: bytes) -> None:
         """Cancel a timer, at whichever level it was set."""
@@ -417,6 +417,7 @@ class UnitOfWork:
             index = self.index if unindexed is None else unindexed
             self.state.put(keys.unindexed_key(queue.number, chunk_id), keys.u64(index))
             queue.unindexed += 1
+            self.due_ms = 0
         chunk.update()
         self.state.put(keys.chunk_key(queue.number, chunk_id), records.encode(record))
         chunk.is_changed = False  # the chunk was just written

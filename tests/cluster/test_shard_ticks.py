@@ -66,6 +66,12 @@ class Leader:
         self.ticks.tick_by(self.replica.requests.due_s)
         return seq
 
+    def wait(self, seconds: float) -> None:
+        self.loop.iterate()
+        self.cluster.now_s += seconds + 1e-6
+        self.loop.iterate()  # the timer
+        self.loop.iterate()  # the tick
+
     def followers_acknowledge(self) -> None:
         """Let the followers sync what the leader has sent. Their responses stay in the sockets."""
         self.cluster._deliver()
@@ -178,10 +184,30 @@ def test_send_is_answered_by_short_ticks_and_a_full_tick_follows_soon(cluster, l
         leader.read_sockets()
         leader.loop.iterate()
         assert (type(cluster.answer(seq)), full_tick.call_count) == (Sent, 0)
-        cluster.now_s += 1.1 * cluster.tuning.defer_s
-        leader.loop.iterate()  # the timer
-        leader.loop.iterate()  # the tick
+        leader.wait(0.9 * cluster.tuning.housekeeping_s)
+        assert full_tick.call_count == 0
+        leader.wait(0.2 * cluster.tuning.housekeeping_s)
         assert full_tick.call_count == 1
+
+
+def test_commit_waits_for_a_stalled_follower_no_longer_than_defer_s(cluster, leader):
+    def receivers() -> set[str]:
+        return {target for _, target, message in cluster._mail if getattr(message, "entries", None)}
+
+    for _ in range(5):
+        leader.send()
+        leader.loop.iterate()
+        leader.followers_acknowledge()
+        leader.read_sockets()
+        leader.wait(0.4 * cluster.tuning.defer_s)
+    leader.send()
+    leader.loop.iterate()
+    leader.wait(0.5 * cluster.tuning.defer_s)
+    leader.ticks.tick_by(0)  # another short tick must not restart the wait
+    leader.loop.iterate()
+    assert len(receivers()) == 1
+    leader.wait(0.5 * cluster.tuning.defer_s)
+    assert len(receivers()) == 2
 
 
 def test_responses_to_heartbeats_cause_no_tick(cluster, leader):

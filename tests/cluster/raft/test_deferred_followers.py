@@ -54,6 +54,15 @@ def test_deferred_entries_are_sent_in_one_message() -> None:
     assert [data for _, data in batch.entries] == [payload(text) for text in "xyz"]
 
 
+def test_deferred_entries_are_sent_once_they_fill_a_batch() -> None:
+    harness = leading("bc", Tuning(defer_bytes=250))
+    found = []
+    for _ in range(6):
+        found.append(receivers(harness, "x" * 100))
+        acknowledge(harness, found[-1])
+    assert found == ["b", "b", "bc"] * 2
+
+
 def test_other_follower_takes_over_from_a_stalled_one() -> None:
     harness = leading("bc")
     assert receivers(harness) == "b"

@@ -5,6 +5,8 @@ import pytest
 from tests.cluster.memory_cluster import MemoryCluster
 from tests.storage.test_access_keys import ADMIN
 from trimaran.cluster.leader.disk_space import SETTLE_S
+from trimaran.cluster.raft.journal import MARK_KIND
+from trimaran.cluster.raft.messages import Digest
 from trimaran.cluster.replica.replica import Replica
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.access_keys import CreateAccessKey
@@ -45,29 +47,41 @@ def short_round(cluster: MemoryCluster) -> float:
 def test_short_ticks_replicate_and_answer_a_send(cluster: MemoryCluster) -> None:
     cluster.now_s += 2 * cluster.tuning.defer_s
     seq = cluster.ask(Send("jobs", 1), BLOCK)
-    assert short_round(cluster) == pytest.approx(cluster.tuning.defer_s)
+    assert short_round(cluster) == pytest.approx(cluster.tuning.housekeeping_s)
     assert isinstance(cluster.answer(seq), Sent)
     index = cluster.replicas[cluster.leader].engine.log.applied_index
     assert [store.crashed().last_index for store in cluster.stores.values()] == [index] * 3
 
 
-def test_follower_defers_no_more_entries_than_one_full_tick_applies(cluster: MemoryCluster) -> None:
-    follower = followers(cluster)[0]
-    applied_index = follower.engine.log.applied_index
-    leader, tuning, waits_s = cluster.replicas[cluster.leader], cluster.tuning, []
-    for _ in range(tuning.follower_defer_entries + 1):  # each entry brings the commit of the previous one
+def unapplied_after_each(cluster: MemoryCluster, sends: int) -> list[tuple[int, float]]:
+    """Return a follower's unapplied entries, and its wait for a full tick, after it has acknowledged each send."""
+    leader, follower, found = cluster.replicas[cluster.leader], followers(cluster)[0], []
+    for _ in range(sends):  # each entry brings the commit of the previous one
         cluster.ask(Send("jobs", 1), BLOCK)
         leader.tick()
+        for mail in [mail for mail in cluster._mail if type(mail[2]) is Digest]:
+            cluster._mail.remove(mail)  # it would cause a full tick
         cluster._deliver()
-        waits_s.append(follower.short_tick() - cluster.now_s)
+        wait_s = follower.short_tick() - cluster.now_s
+        assert cluster._mail[-1][2].match_index == leader.engine.journal.last_index
         cluster._deliver()
-    assert waits_s == pytest.approx([tuning.follower_defer_s] * tuning.follower_defer_entries + [0])
-    assert leader.engine.leader_role.match_index(follower.name) == leader.engine.journal.last_index, (
-        "it acknowledges before it applies"
-    )
-    assert follower.engine.log.applied_index == applied_index
-    follower.tick()
-    assert follower.engine.log.applied_index == follower.engine.log.commit_index > applied_index
+        found.append((follower.engine.log.commit_index - follower.engine.log.applied_index, round(wait_s, 6)))
+    return found
+
+
+def test_follower_applies_small_batches_without_a_full_tick(cluster: MemoryCluster) -> None:
+    batch = cluster.tuning.follower_defer_entries
+    expected = [(number % batch, cluster.tuning.housekeeping_s) for number in range(2 * batch + 1)]
+    assert unapplied_after_each(cluster, 2 * batch + 1) == expected
+
+
+def test_follower_leaves_a_mark_of_the_scrub_to_a_full_tick(cluster: MemoryCluster) -> None:
+    leader, batch = cluster.replicas[cluster.leader], cluster.tuning.follower_defer_entries
+    leader.parts.scrub.request_pass(leader.parts.clock.now_ms())
+    *_, (unapplied, wait_s) = unapplied_after_each(cluster, batch)
+    engine = followers(cluster)[0].engine
+    assert (wait_s, engine.journal.entry(engine.log.applied_index + 1).payload[0]) == (0, MARK_KIND)
+    assert unapplied < batch, "the entries before the mark are applied"
 
 
 def test_frequent_entries_reach_one_follower_at_once_and_the_other_in_a_full_tick(cluster: MemoryCluster) -> None:
@@ -81,7 +95,7 @@ def test_frequent_entries_reach_one_follower_at_once_and_the_other_in_a_full_tic
     cluster.now_s += 2 * cluster.tuning.defer_s
     for _ in range(4):
         seq = cluster.ask(Send("jobs", 1), BLOCK)
-        assert short_round(cluster) == pytest.approx(cluster.tuning.defer_s)
+        assert short_round(cluster) == pytest.approx(cluster.tuning.housekeeping_s)
         assert isinstance(cluster.answer(seq), Sent)
     assert lags() == [0, 3]
     leader.tick()

@@ -39,7 +39,7 @@ def test_state_opens_when_its_last_pages_were_freed_and_never_written(tmp_path: 
     state.close()
     assert there < named, "the store wrote what this test says it does not"
     with closing(opened(tmp_path)) as state:
-        assert state.records[b"kept"] == b"another"
+        assert state.get(b"kept") == b"another"
 
 
 def test_truncation_is_detected_exactly_when_a_used_page_is_missing(tmp_path: Path) -> None:

@@ -34,11 +34,11 @@ def test_state_answers_like_a_dictionary_across_write_backs_checkpoints_and_cras
             model.pop(key, None)
             state.delete(key)
         elif draw < 0.9:
-            assert state.records[key] == model.get(key)
+            assert state.get(key) == model.get(key)
         elif draw < 0.99:
             prefix = key[: rng.randrange(3)]
             # A read in the middle of a scan may write the cache back.
-            scanned = [record for record in state.scan(prefix) if [state.records[rng.choice(KEYS)]]]
+            scanned = [record for record in state.scan(prefix) if [state.get(rng.choice(KEYS))]]
             assert scanned == sorted(record for record in model.items() if record[0].startswith(prefix))
         elif draw < 0.995:
             state.write_checkpoint(NO_CHECKPOINT)
