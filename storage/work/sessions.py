@@ -19,16 +19,16 @@ class OpenSession:
         self._state = state
         self._prefix = keys.outcomes_prefix(session)
         self.record = record
+        self._earlier_top = record.top
+        self._added: dict[int, bytes] = {}
+        """The outcomes that this entry has stored. Receives go last in an entry, so these are often out of order."""
         self._first = 0
         self._run: list[bytes] = []
 
     def remembered(self, seq: int) -> bytes:
         """Return the encoded outcome of operation `seq`, or empty bytes if none is stored."""
-        if seq > self.record.top:
-            return b""
-        position = seq - self._first
-        if 0 <= position < len(self._run):
-            return self._run[position]
+        if seq > self._earlier_top or seq in self._added:
+            return self._added.get(seq, b"")
         found = self._state.floor(self._prefix, keys.u64(seq))
         if found is None:
             return b""
@@ -43,6 +43,7 @@ class OpenSession:
         if not self._run:
             self._first = seq
         self._run.append(encoded)
+        self._added[seq] = encoded
         self.record.top = max(self.record.top, seq)
 
     def forget(self, below: int) -> bool:
