@@ -1,6 +1,5 @@
 """The effects of deleting a queue or topic on the resources that refer to it (`storage.references`)."""
 
-import asyncio
 from collections.abc import AsyncIterator
 
 from trimaran.api.http.problem import refused
@@ -10,16 +9,10 @@ from trimaran.api.management.reading import ask_shard, read_shard
 from trimaran.storage.base.wording import counted
 from trimaran.storage.operations.owners import ListOwners, kind_of, name_of
 from trimaran.storage.operations.queues import ListQueues
-from trimaran.storage.operations.references import ListDependents
+from trimaran.storage.operations.references import DependentList, ListDependents
 from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 from trimaran.storage.operations.schedules import ListSchedules
-from trimaran.storage.operations.topics import (
-    ListSubscriptions,
-    ListTopics,
-    SubscriptionInfo,
-    SubscriptionInfoWithStop,
-    SubscriptionList,
-)
+from trimaran.storage.operations.topics import ListSubscriptions, ListTopics, SubscriptionInfo
 from trimaran.storage.records.references import Dependent
 from trimaran.storage.rights import Right
 
@@ -36,10 +29,10 @@ async def effects_on_dependents(call: Call, resource: str, *, is_temporary: bool
 
     `is_temporary` is for a queue that deletes itself, on which no other owner can rely.
     """
-    dependents = [each async for each in _dependents(call, resource, is_temporary=is_temporary)]
-    own_file = await file_of(call, resource) if dependents else []
+    pages = [each async for each in _dependents(call, resource, is_temporary=is_temporary)]
+    own_file = await file_of(call, resource) if any(page.scopes for page in pages) else []
 
-    async def describe(dependent: Dependent) -> list[Effect]:
+    def describe(page: DependentList, dependent: Dependent) -> list[Effect]:
         kind = dependent.resource.partition(":")[0]
         may_see, may_manage = (
             call.grant.may(right, name_of(dependent.resource), kind_of(dependent.resource)) for right in _RIGHTS[kind]
@@ -52,32 +45,35 @@ async def effects_on_dependents(call: Call, resource: str, *, is_temporary: bool
             return [Effect("dead-letter-queue-lost", shown, text, affects_others=is_foreign)]
         if dependent.effect == "leave":
             return [Effect("destination-lost", shown, f"leaves {label} without its {dependent.field}")]
-        is_foreign = not may_manage or await file_of(call, dependent.resource) not in ([], own_file)
+        is_foreign = not may_manage or page.scopes.get(dependent.resource, []) not in ([], own_file)
         if dependent.effect == "pause":
             text = f"pauses {label}"
             return [Effect("schedule-paused", shown, text, needs_confirmation=True, affects_others=is_foreign)]
         deleted = Effect(
             "subscription-deleted", shown, f"deletes {label}", affects_others=is_foreign and not is_temporary
         )
-        _, topic, name = dependent.resource.split(":")
-        found = None if is_temporary else await ask_shard(call, topic, ListSubscriptions(topic, only=name))
-        if isinstance(found, SubscriptionList) and (held := sum(map(held_by, found.subscriptions))):
+        if not is_temporary and (held := page.held[dependent.resource]):
             return [deleted, dropped(shown, held, f"drops {counted(held, 'message')} that {label} holds")]
         return [deleted]
 
-    return [*each for each in await asyncio.gather(*map(describe, dependents))]
-
-
-def held_by(subscription: SubscriptionInfo) -> int:
-    """Return the number of copies that wait for a stopped subscription."""
-    return subscription.held if isinstance(subscription, SubscriptionInfoWithStop) else 0
+    return [*describe(page, each) for page in pages for each in page.dependents]
 
 
 async def file_of(call: Call, resource: str) -> list[str]:
     """Return the scope of the definitions file that owns a resource; empty if none does."""
-    just_before = f"{resource[:-1]}{chr(ord(resource[-1]) - 1)}\x7f"
-    found = await read_shard(call, name_of(resource), ListOwners(just_before, 1))
-    return next((each.scope for each in found.owners if each.resource == resource), [])
+    return (await files_of(call, resource, 1)).get(resource, [])
+
+
+async def files_of(call: Call, start: str, count: int) -> dict[str, list[str]]:
+    """Like `file_of`, for the first `count` resources that a file owns, from the identifier `start` on."""
+    scopes = dict[str, list[str]]()
+    after = f"{start[:-1]}{chr(ord(start[-1]) - 1)}\x7f"
+    while (left := count - len(scopes)) and (
+        owners := (await read_shard(call, name_of(start), ListOwners(after, left))).owners
+    ):
+        scopes |= {each.resource: each.scope for each in owners}
+        after = owners[-1].resource
+    return scopes
 
 
 async def subscriptions_of(call: Call, topic: str) -> AsyncIterator[SubscriptionInfo]:
@@ -92,7 +88,7 @@ async def subscriptions_of(call: Call, topic: str) -> AsyncIterator[Subscription
         after = page.subscriptions[-1].name
 
 
-async def _dependents(call: Call, resource: str, *, is_temporary: bool) -> AsyncIterator[Dependent]:
+async def _dependents(call: Call, resource: str, *, is_temporary: bool) -> AsyncIterator[DependentList]:
     after: bytes | None = b""
     while after is not None:
         page = await ask_shard(call, name_of(resource), ListDependents(resource, after))
@@ -100,15 +96,13 @@ async def _dependents(call: Call, resource: str, *, is_temporary: bool) -> Async
             if page.code != UPGRADE_NOT_FINISHED:
                 raise refused(page)
             break
-        for each in page.dependents:
-            yield each
+        yield page
         after = page.after
     else:
         return
     # Level 13 has no index, and its deletions leave every dependent. Search only if the result is shown or can refuse.
     if resource.startswith("queue:") and (call.is_dry_run or (call.grant.patterns(Right.MANAGE) and not is_temporary)):
-        async for each in _search(call, name_of(resource)):
-            yield each
+        yield DependentList([each async for each in _search(call, name_of(resource))])
 
 
 async def _search(call: Call, name: str) -> AsyncIterator[Dependent]:

@@ -15,7 +15,7 @@ from trimaran.api.http.request import MESSAGE_ID_MAX
 from trimaran.api.input.losses import stored_count
 from trimaran.api.management.actions import action
 from trimaran.api.management.calls import Call
-from trimaran.api.management.dependents import effects_on_dependents, file_of, held_by, subscriptions_of
+from trimaran.api.management.dependents import effects_on_dependents, file_of, files_of, subscriptions_of
 from trimaran.api.management.effects import Effect, dropped, label_of
 from trimaran.api.management.parameters import between
 from trimaran.api.management.plans import EffectsOut, Plan
@@ -23,6 +23,7 @@ from trimaran.api.management.reading import ask_shard, look_up, read_shard, read
 from trimaran.api.native.bulk import AsOfIn, parse_boundary
 from trimaran.api.push.endpoints import open_endpoint
 from trimaran.storage.base.wording import counted
+from trimaran.storage.levels import REFERENCES_LEVEL
 from trimaran.storage.operations.push.commands import DeletePushTarget
 from trimaran.storage.operations.push.queries import GetPushTarget
 from trimaran.storage.operations.queues import DeleteQueue, GetQueue, ListQueues, PurgeQueue, QueueInfo
@@ -34,6 +35,7 @@ from trimaran.storage.operations.topics import (
     GetTopic,
     ListSubscriptions,
     SubscriptionInfo,
+    SubscriptionInfoWithStop,
 )
 from trimaran.storage.operations.workflows.queries import ListWorkflows
 from trimaran.storage.records.push import PushTarget
@@ -69,7 +71,9 @@ async def purge_queue(
     """Delete all messages in a queue."""
     info = await read_subject(call, queue, GetQueue(queue))
     last_id, conflict = _guard(call, info, as_of, last_id)
-    effects = [] if info is None else [_messages(info), *await _workflow_effects(call, queue, is_deleted=False)]
+    effects = []
+    if info is not None and call.shows_effects:
+        effects = [_messages(info), *await _workflow_effects(call, queue, is_deleted=False)]
     return Plan(PurgeQueue(queue, last_id=last_id), lambda done: PurgedOut(done.count), effects, conflict=conflict)
 
 
@@ -85,12 +89,13 @@ async def delete_queue(
     last_id, conflict = _guard(call, info, as_of, last_id)
     effects = []
     if info is not None:
-        parts = await asyncio.gather(
-            effects_on_dependents(call, f"queue:{queue}", is_temporary=bool(info.settings.delete_unused_after_ms)),
-            _workflow_effects(call, queue, is_deleted=True),
-            _consumer_effects(call, queue),
-        )
-        effects = [_messages(info), *(*part for part in parts)]
+        is_temporary = bool(info.settings.delete_unused_after_ms)
+        on_dependents = await effects_on_dependents(call, f"queue:{queue}", is_temporary=is_temporary)
+        if on_dependents or call.shows_effects:  # only a dependent makes a response or a refusal list the effects
+            parts = await asyncio.gather(
+                _workflow_effects(call, queue, is_deleted=True), _consumer_effects(call, queue)
+            )
+            effects = [_messages(info), *on_dependents, *(*part for part in parts)]
     out = EffectsOut.of(effects, dry_run=False) if any(each.changes_resource for each in effects) else None
     return Plan(DeleteQueue(queue, last_id=last_id), lambda _: out, effects, conflict=conflict)
 
@@ -116,20 +121,21 @@ async def delete_topic(call: Call, topic: str) -> Plan[None]:
         return Plan(DeleteTopic(topic))
     subscriptions = [each async for each in subscriptions_of(call, topic)]
     own_file = await file_of(call, f"topic:{topic}")
+    files = await files_of(call, f"subscription:{topic}:", len(subscriptions))
 
-    async def describe(subscription: SubscriptionInfo) -> Effect:
+    def describe(subscription: SubscriptionInfo) -> Effect:
         may = call.grant.may
         resource = f"subscription:{topic}:{subscription.name}"
         shown = resource if may(Right.LOOK, subscription.queue) or may(Right.MANAGE, topic, TOPICS) else None
         is_foreign = subscription.queue_exists and (
-            not may(Right.MANAGE, subscription.queue) or await file_of(call, resource) not in ([], own_file)
+            not may(Right.MANAGE, subscription.queue) or files.get(resource, []) not in ([], own_file)
         )
         text = f"deletes {label_of(shown, 'subscription')}"
         return Effect("subscription-deleted", shown, text, affects_others=is_foreign)
 
     effects = [
         *await _undelivered(call, f"topic:{topic}", subscriptions),
-        *await asyncio.gather(*map(describe, subscriptions)),
+        *map(describe, subscriptions),
         *await effects_on_dependents(call, f"topic:{topic}"),
     ]
     return Plan(DeleteTopic(topic), effects=effects)
@@ -213,12 +219,13 @@ async def _workflow_effects(call: Call, name: str, *, is_deleted: bool) -> list[
 
 
 async def _workflows_with_steps(call: Call, name: str) -> AsyncIterator[tuple[str, Workflow]]:
-    """Yield each workflow once, with the queue that it belongs to."""
+    """Yield each workflow once, with the queue that it belongs to. An upload links that queue to those of its steps."""
     owners = {name}
-    after = ""
-    while page := (await read_shard(call, name, ListQueues(after, with_background_work=True))).queues:
+    linked_to = name if call.router.level_for(name) >= REFERENCES_LEVEL else ""
+    busy = ListQueues(with_background_work=True, linked_to=linked_to)
+    while page := (await read_shard(call, name, busy)).queues:
         owners |= {each.queue for each in page}
-        after = page[-1].queue
+        busy = replace(busy, after=page[-1].queue)
     seen = set[tuple[str, str]]()
     for owner in sorted(owners):
         for status in _UNFINISHED if owner == name else _UNFINISHED[1:2]:
@@ -235,5 +242,6 @@ async def _undelivered(call: Call, resource: str, subscriptions: Sequence[Subscr
     """Describe the messages that these subscriptions have not delivered yet, and that are deleted with them."""
     names = [each.queue for each in subscriptions if is_subscription_queue(each.queue)]
     queues = await asyncio.gather(*(look_up(call, name, GetQueue(name)) for name in names))
-    count = sum(stored_count(asdict(each)) for each in queues if each is not None) + sum(map(held_by, subscriptions))
+    held = sum(each.held for each in subscriptions if isinstance(each, SubscriptionInfoWithStop))
+    count = sum(stored_count(asdict(each)) for each in queues if each is not None) + held
     return [dropped(resource, count, f"drops {counted(count, 'undelivered message')}")] if count else []

@@ -8,6 +8,7 @@ from trimaran.storage.levels import (
     LONG_SQS_SETTING_LEVEL,
     OWNERS_LEVEL,
     PUSH_LEVEL,
+    REFERENCES_LEVEL,
     RETROACTIVE_DELAY_LEVEL,
     THROTTLES_LEVEL,
 )
@@ -136,6 +137,12 @@ class ListQueues(Returns["QueueList"], frozen=True, tag=33):
     """Whether to compute `QueueInfo.oldest_ms`."""
     with_background_work: bool = False
     """Whether to list only queues that have a running redrive, or a running or failed workflow."""
+    linked_to: str = ""
+    """With `with_background_work`, count only workflows whose queue is linked to this one (`storage.rules.links`)."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return REFERENCES_LEVEL if self.linked_to else LEVEL_MIN
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------

@@ -29,3 +29,7 @@ class DependentList(msgspec.Struct, array_like=True, frozen=True, tag=410):
 
     dependents: list[Dependent]
     after: bytes | None = None
+    scopes: dict[str, list[str]] = {}
+    """For the dependents that a deletion would change, the scope of the definitions file that owns them, if any."""
+    held: dict[str, int] = {}
+    """For the subscriptions that a deletion would delete, the number of copies that they hold."""

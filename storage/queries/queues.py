@@ -167,7 +167,8 @@ def _name_records(state: State, query: ListQueues, start: str) -> Iterator[tuple
     """Return the records of the queue names that a list may include, in order, from the name `start` on."""
     if not query.with_background_work:
         return state.scan(keys.QUEUE_NAMES, start.encode())
-    wanted = [keys.name_key(name) for name in sorted(queues_with_background_work(state)) if name >= start]
+    names = queues_with_background_work(state, query.linked_to)
+    wanted = [keys.name_key(name) for name in sorted(names) if name >= start]
     return ((key, number) for key in wanted if (number := state.get(key)) is not None)
 
 
