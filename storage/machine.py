@@ -264,7 +264,7 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
     if work.is_paused and not operation.traits.runs_while_paused:
         return Refused(CLUSTER_PAUSED)
     if type(operation) in _REVIEWING:
-        held_copies.start_review(work)
+        held_copies.start_review(work, operation)
     if type(operation) in REPLACING:
         return observe(work, operation, partial(_run, work, operation, bodies))
     return _run(work, operation, bodies)

@@ -3,31 +3,59 @@
 They wait in the subscription's *holding queue*, which no client can name or list (`storage.subscription_queues`). That
 queue has the limits, the lifetime and the quotas of the subscribed queue. It counts towards no limit on queues.
 
-No stop is stored, so every operation that can end one starts a review of all holding queues. The review moves the
-copies of running subscriptions to their queues, oldest first. New copies line up behind them until none is left.
+No stop is stored, so every operation that can end one starts a review of the holding queues that it may concern. The
+review moves the copies of running subscriptions to their queues, oldest first. New copies line up behind them until
+none is left.
 """
+
+from itertools import islice
 
 from msgspec.structs import replace
 
 from trimaran.storage import keys
 from trimaran.storage.authorities import interruption_of, of_subscription
-from trimaran.storage.limits import HELD_RETRY_MS
+from trimaran.storage.limits import HELD_RETRY_MS, TIMER_TURN_STEPS
+from trimaran.storage.operations.authorities import Adopt
+from trimaran.storage.operations.entry import Change
+from trimaran.storage.operations.queues import DeleteQueue, PutQueue
+from trimaran.storage.operations.topics import PutSubscription
 from trimaran.storage.records import Queue, Subscription, Topic
+from trimaran.storage.records.references import decode_reference
+from trimaran.storage.references import is_index_complete
 from trimaran.storage.rules.capacity import fit_or_evict
 from trimaran.storage.rules.dead_copies import orphan_info
 from trimaran.storage.rules.links import reachable_queue
 from trimaran.storage.rules.moves import fitting_count, move
 from trimaran.storage.rules.topics import find_subscription, is_compatible
-from trimaran.storage.subscription_queues import HELD_MARK
+from trimaran.storage.subscription_queues import HELD_MARK, MARK, holding_queue
 from trimaran.storage.work import holding_queues
 from trimaran.storage.work.segments import isolate, message_sizes
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
-def start_review(work: UnitOfWork) -> None:
-    """Review the holding queues, if there are any."""
-    if work.state.first(keys.HOLDING) is not None:
+def start_review(work: UnitOfWork, operation: Change) -> None:
+    """Review the holding queues that an operation may concern. Call this before the operation is applied."""
+    if work.state.first(keys.HOLDING) is None:
+        return
+    if (resources := _concerned(work, operation)) is None or len(resources) > TIMER_TURN_STEPS:
         work.set_timer(work.now_ms, keys.TIMER_HELD_REVIEW, b"")
+        return
+    for kind, *names in (each.split(":") for each in resources):
+        if kind == "subscription" and work.state.get(keys.holding_key(name := holding_queue(*names))) is not None:
+            work.set_timer(work.now_ms, keys.TIMER_HELD, name.encode())
+
+
+def _concerned(work: UnitOfWork, operation: Change) -> list[str] | None:
+    """Return the resources that an operation may concern, or None if it may be any. A long list is cut short."""
+    match operation:
+        case PutSubscription():
+            return [f"subscription:{operation.topic}:{operation.name}"]
+        case Adopt(resource=resource) if MARK not in resource:
+            return [resource]
+        case PutQueue(queue=name) | DeleteQueue(queue=name) if MARK not in name and is_index_complete(work.state):
+            found = islice(work.state.scan(keys.reference_key(f"queue:{name}", "subscription:")), TIMER_TURN_STEPS + 1)
+            return [decode_reference(record).dependent.resource for _, record in found]
+    return None
 
 
 def review_due(work: UnitOfWork, start: bytes) -> None:
