@@ -5,10 +5,10 @@ from aiohttp import web
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import Grant
 from trimaran.api.gateway.submit import submitter_of
-from trimaran.api.http.drain import DRAIN
 from trimaran.api.management.calls import Call
 from trimaran.api.native.messages.failures import reads_failures
-from trimaran.storage.operations.workflows.queries import GetWorkflow, Submission, WorkflowInfo
+from trimaran.storage.limits import WORKFLOW_NODES_MAX
+from trimaran.storage.operations.workflows.queries import ListSteps, StepPage, Submission, WorkflowInfo
 from trimaran.storage.queries.workflows import FAILURES_MAX
 from trimaran.storage.records.workflows import Node, Workflow
 from trimaran.storage.rights import Need, Right
@@ -34,14 +34,14 @@ def require(request: web.Request, right: Right, workflow: Workflow, submission: 
             submitter_of(request).require(Need(right, name))
 
 
-async def find_authorized(call: Call, right: Right, query: GetWorkflow) -> WorkflowInfo:
-    """Return a workflow. Raises `Problem` unless `may` is true."""
-    found: WorkflowInfo = (await call.app[DRAIN].poll(query, call.submit)).outcome
+async def find_authorized(call: Call, right: Right, queue: str, workflow: str) -> StepPage:
+    """Return a workflow in a page without steps, its cheapest description. Raises `Problem` unless `may` is true."""
+    found = await call.run(ListSteps(queue, workflow, start=WORKFLOW_NODES_MAX))
     require(call.request, right, found.workflow, found.submission)
     return found
 
 
-async def reads_failed_steps(call: Call, found: WorkflowInfo, steps: list[Node]) -> bool:
+async def reads_failed_steps(call: Call, found: WorkflowInfo | StepPage, steps: list[Node]) -> bool:
     """Whether the client may read the reasons of a workflow's failed `steps`. Raises `ClusterError`."""
     if is_own(call.grant, found.workflow, found.submission):
         return True

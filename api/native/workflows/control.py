@@ -17,7 +17,6 @@ from trimaran.api.openapi.route import Section
 from trimaran.storage.base.wording import counted
 from trimaran.storage.limits import WORKFLOW_SIGNAL_BYTES_MAX
 from trimaran.storage.operations.workflows.commands import CancelWorkflow, SendSignal, SignalSent
-from trimaran.storage.operations.workflows.queries import GetWorkflow
 from trimaran.storage.records.workflows import NodeState
 from trimaran.storage.rights import Right
 
@@ -43,7 +42,7 @@ async def signal_workflow(call: Call, queue: str, workflow: str, signal: str, bo
     """Send a signal. Its value is the result of the step that waits for it. The workflow's producer may send it."""
     value = msgspec.json.encode(body.value).decode()
     check_text(value, WORKFLOW_SIGNAL_BYTES_MAX, "$.value")
-    await find_authorized(call, Right.MANAGE, GetWorkflow(queue, workflow))
+    await find_authorized(call, Right.MANAGE, queue, workflow)
     is_own = not call.grant.may(Right.MANAGE, queue)
 
     def respond(sent: SignalSent) -> SignalSentOut:
@@ -55,7 +54,7 @@ async def signal_workflow(call: Call, queue: str, workflow: str, signal: str, bo
 @action("POST /v1/queues/{queue}/workflows/{workflow}/cancel", Right.MANAGE, for_sender=True, stores_response=True)
 async def cancel_workflow(call: Call, queue: str, workflow: str) -> Plan[None]:
     """Cancel a workflow, and remove its steps from all queues, unless it has finished. Its producer may do so too."""
-    found = await find_authorized(call, Right.MANAGE, GetWorkflow(queue, workflow))
+    found = await find_authorized(call, Right.MANAGE, queue, workflow)
     steps = sum(found.workflow.steps[: NodeState.SUCCEEDED])
     effect = Effect("workflow-cancelled", f"workflow:{queue}:{workflow}", f"cancels {counted(steps, 'step')}", steps)
     is_own = not call.grant.may(Right.MANAGE, queue)

@@ -35,7 +35,7 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.limits import NOTE_BYTES_MAX, OPERATION_BYTES_MAX, WORKFLOW_RESULT_BYTES_MAX
 from trimaran.storage.operations.workflows.commands import CompleteStep
-from trimaran.storage.operations.workflows.queries import GetWorkflow, ReadStepInput, ReadWorkflowResult, ResultPage
+from trimaran.storage.operations.workflows.queries import ReadStepInput, ReadWorkflowResult, ResultPage
 from trimaran.storage.rights import Need, Right
 
 
@@ -129,7 +129,7 @@ async def read_small_input(submit_operation: Submit, queue: str, params: StepInp
 @action("GET /v1/queues/{queue}/workflows/{workflow}/result", Right.LOOK)
 async def get_workflow_result(call: Call, queue: str, workflow: str, start: Start = 0) -> ResultPageOut:
     """Return the result of a workflow that has succeeded. It is for its sender, and for readers of its queues."""
-    found = await access.find_authorized(call, Right.LOOK, GetWorkflow(queue, workflow))
+    found = await access.find_authorized(call, Right.LOOK, queue, workflow)
     queues = [] if access.is_own(call.grant, found.workflow, found.submission) else found.workflow.queues
     for name in queues:
         if not call.grant.may(Right.SEND, name):

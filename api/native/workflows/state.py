@@ -7,6 +7,7 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Grant
 from trimaran.api.gateway.message_options import check_text
+from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.times import timestamp
 from trimaran.api.management.actions import action
@@ -25,6 +26,7 @@ from trimaran.storage.operations.workflows.queries import (
     SignalState,
     StepPage,
     Submission,
+    WorkflowInfo,
     WorkflowList,
 )
 from trimaran.storage.queries.workflows import FAILURES_MAX, LIST_MAX, NAMES_MAX
@@ -182,7 +184,9 @@ async def get_workflow(
 ) -> WorkflowOut:
     """Return the state of a workflow, optionally after waiting until it has ended or failed."""
     check_text(name, WORKFLOW_NAME_BYTES_MAX, "name", empty=True)
-    found = await access.find_authorized(call, Right.LOOK, GetWorkflow(queue, workflow, wait_ms, name))
+    query = GetWorkflow(queue, workflow, wait_ms, name)
+    found: WorkflowInfo = (await call.app[DRAIN].poll(query, call.submit)).outcome
+    access.require(call.request, Right.LOOK, found.workflow, found.submission)
     with_text = await access.reads_failed_steps(call, found, found.failures)
     may_read = access.may(call.grant, Right.READ, found.workflow, found.submission)
     return WorkflowOut(
