@@ -110,7 +110,7 @@ def earlier_secrets(old: Endpoint, secret: str, overlap_ms: int) -> list[tuple[s
 async def get_push_target(call: Call, queue: str) -> PushTargetOut:
     """Get a queue's push target and its health."""
     found = await call.run(GetPushTarget(queue))
-    return _shown(call, found.target, await stopped_resources(call.request))
+    return _shown(call, found.target, await stopped_resources(call.request, f"push:{found.target.queue}"))
 
 
 @action("GET /v1/push-targets", Right.LOOK, local=True)

@@ -366,7 +366,8 @@ async def get_queue(call: Call, queue: str) -> QueueOut:
 
 async def _shown(call: Call, infos: Sequence[QueueInfo]) -> list[QueueOut]:
     too_new = _too_new(call)
-    stopped = await stopped_resources(call.request) if any(each.settings.dead_letter_queue for each in infos) else {}
+    names = [f"queue:{each.queue}" for each in infos if each.settings.dead_letter_queue]
+    stopped = await stopped_resources(call.request, names[0] if len(names) == 1 else "") if names else {}
     return [_queue(call, each, too_new, stopped.get(f"queue:{each.queue}")) for each in infos]
 
 

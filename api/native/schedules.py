@@ -347,7 +347,8 @@ async def list_schedules(call: Call, limit: Limit = 100, after: After = "") -> S
 async def get_schedule(call: Call, schedule: str) -> ScheduleOut:
     """Get a schedule's settings and status."""
     found = await call.run(GetSchedule(schedule))
-    return _schedule(found.schedule, NEXT_OCCURRENCES, await stopped_resources(call.request), raw=call.is_binary)
+    stopped = await stopped_resources(call.request, f"schedule:{schedule}")
+    return _schedule(found.schedule, NEXT_OCCURRENCES, stopped, raw=call.is_binary)
 
 
 @action("PATCH /v1/schedules/{schedule}", Right.MANAGE)

@@ -81,6 +81,12 @@ class FindInterruptions(Returns["Interruptions"], frozen=True, tag=284):
 
     after: bytes = b""
     """The `after` of the previous page."""
+    only: str = ""
+    """Examine only this schedule, push target or queue."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return STOP_PREVIEWS_LEVEL if self.only else LEVEL_MIN
 
 
 class PreviewStops(Returns["Interruptions"], frozen=True, tag=285):

@@ -9,7 +9,7 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.filters.subscriptions import find_topic
 from trimaran.storage.levels import DEAD_LETTER_RIGHTS_LEVEL, HELD_COPIES_LEVEL, read_level
 from trimaran.storage.limits import ID_END, LIST_BYTES_MAX, LIST_RECORD_BYTES
-from trimaran.storage.lookup import find_queue
+from trimaran.storage.lookup import find_queue, find_schedule
 from trimaran.storage.operations.authorities import (
     AuthorityQuery,
     FindInterruptions,
@@ -31,6 +31,8 @@ from trimaran.storage.subscription_queues import holding_queue, is_subscription_
 
 _FLOWS = (keys.AUTHORITIES, keys.PUSH_TARGETS, keys.SUBSCRIPTIONS, keys.SCHEDULES)
 """The key prefixes under which the resources that can stop are found, in key order."""
+_FLOW_BYTES = 8 * LIST_RECORD_BYTES
+"""What the records that are read to examine a resource count towards `LIST_BYTES_MAX`."""
 
 
 def answer(state: State, query: AuthorityQuery) -> KeyRights | Interruptions:
@@ -39,6 +41,9 @@ def answer(state: State, query: AuthorityQuery) -> KeyRights | Interruptions:
         case GetKeyRights():
             changed_index = access_keys.access_changed_index(state)
             return KeyRights(changed_index, authorities.all_grants(state), authorities.successors(state))
+        case FindInterruptions(only=resource) if resource:
+            flow = _flow_of(state, resource)
+            return Interruptions([stop] if flow and (stop := _present(state, flow)) else [])
         case FindInterruptions():
             page = _page(state, query.after, partial(_present, state))
             if read_level(state) < HELD_COPIES_LEVEL:
@@ -103,10 +108,20 @@ def _page(state: State, after: bytes, examine: Callable[[Flow], Interruption | N
             flow = _flow(state, prefix, key, record)
             if flow is not None and is_served(name_of(flow.resource)) and (interruption := examine(flow)):
                 found.append(interruption)
-            bytes_left -= LIST_RECORD_BYTES + len(record)
+            bytes_left -= (_FLOW_BYTES if flow else LIST_RECORD_BYTES) + len(record)
             if bytes_left <= 0:
                 return Interruptions(found, key)
     return Interruptions(found)
+
+
+def _flow_of(state: State, resource: str) -> Flow | None:
+    kind, _, name = resource.partition(":")
+    if kind == "push":
+        return authorities.of_push_target(name)
+    if kind == "schedule":
+        schedule = find_schedule(state, name)
+        return None if schedule is None else authorities.of_schedule(schedule)
+    return _flow(state, keys.AUTHORITIES, keys.authority_key(resource), b"")
 
 
 def _flow(state: State, prefix: bytes, key: bytes, record: bytes) -> Flow | None:

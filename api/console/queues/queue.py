@@ -181,7 +181,7 @@ async def _summary(visit: Visit) -> dict[str, Any]:
         retries = await count_retries(visit.request, name)
         may_have_retries = retries.count > 0 or retries.resume is not None
     push_state = next(("unconfirmed" if each.is_pending else each.health.state for each in pushed), None)
-    if pushed and f"push:{name}" in await stopped_resources(visit.request):
+    if pushed and f"push:{name}" in await stopped_resources(visit.request, f"push:{name}"):
         push_state = "stopped"
     return {
         "queue": queue,

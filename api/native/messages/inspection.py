@@ -323,7 +323,7 @@ async def _push_reasons(call: Call, queue: str) -> list[ReasonOut]:
         found = (await continue_local_read(call.request, GetPushTarget(queue))).outcome
         if isinstance(found, Refused):
             return []
-        if f"push:{found.target.queue}" in await stopped_resources(call.request):
+        if (resource := f"push:{found.target.queue}") in await stopped_resources(call.request, resource):
             return [ReasonOut("push_stopped", detail="its access key has lost a right")]
     except ClusterError:  # this node's replica is down, and the leader has given the other reasons
         return []

@@ -1,6 +1,6 @@
 """Finds the resources that are stopped, and the subscriptions that miss messages."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -15,6 +15,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import SIDE_TIMEOUT_MS, ShardRouter
 from trimaran.cluster.diagnosis.problems import Finding, finding
 from trimaran.storage.base.wording import counted
+from trimaran.storage.levels import STOP_PREVIEWS_LEVEL
 from trimaran.storage.operations.authorities import (
     FindInterruptions,
     Interruption,
@@ -57,19 +58,30 @@ async def interruption_problems(request: web.Request) -> list[Finding]:
     return [describe(each) for each in found if may(Right.LOOK, name_of(each.resource), kind_of(each.resource))]
 
 
-async def stopped_resources(request: web.Request) -> dict[str, Interruption]:
-    """Return the stopped resources, as recently read from this node. If its replica is down, none is known."""
+async def stopped_resources(request: web.Request, only: str = "") -> dict[str, Interruption]:
+    """Return the stopped resources, as recently read from this node. If its replica is down, none is known.
+
+    A caller that needs just one resource names it in `only`, so that the others need not be examined.
+    """
+    router = router_of(request)
     try:
-        return {each.resource: each for each in await _recent(request) if each.cause != "missed"}
+        if only and router.level_for(name := name_of(only)) >= STOP_PREVIEWS_LEVEL:
+            found = await _read_locally(router, [router.routes.shard_of(name)], FindInterruptions(only=only))
+        else:
+            found = await _recent(request)
     except ClusterError:
         return {}
+    return {each.resource: each for each in found if each.cause != "missed"}
 
 
 async def _recent(request: web.Request) -> list[Interruption]:
-    return await request.config_dict[INTERRUPTIONS].get(partial(_read_locally, router_of(request)))
+    router = router_of(request)
+    return await request.config_dict[INTERRUPTIONS].get(
+        partial(_read_locally, router, router.resource_shards, _PRESENT)
+    )
 
 
-async def _read_locally(router: ShardRouter) -> list[Interruption]:
+async def _read_locally(router: ShardRouter, shards: Sequence[int], first: FindInterruptions) -> list[Interruption]:
     async def ask(shard: int, query: FindInterruptions) -> Outcome:
         try:
             outcome: Outcome = (await router.read_local_in(shard, query, timeout_ms=SIDE_TIMEOUT_MS)).outcome
@@ -79,7 +91,7 @@ async def _read_locally(router: ShardRouter) -> list[Interruption]:
             return Interruptions([])  # a data shard that does not respond has a finding of its own
         return outcome
 
-    return [*await read_interruptions(partial(ask, shard)) for shard in router.resource_shards]
+    return [*await read_interruptions(partial(ask, shard), first) for shard in shards]
 
 
 def describe(interruption: Interruption) -> Finding:
