@@ -1410,6 +1410,9 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
     yield GetSignOuts("A" * 16)
     yield shards.ListPart(3, queues.ListQueues())
     yield queues.ListQueues(with_background_work=True)
+    for name in names(keys.QUEUE_NAMES):
+        yield queues.ListQueues(with_background_work=True, linked_to=name)
+        yield FindInterruptions(only=f"queue:{name}")
     yield from (ListPushTargets(), GetPushVersion(), *map(GetPushTarget, names(keys.QUEUE_NAMES)))
     yield from map(ListHttpSubscriptions, names(keys.TOPICS))
     yield from (FindStuckMessages(names(keys.QUEUE_NAMES), 2**50), FindFailingSchedules())
