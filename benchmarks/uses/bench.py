@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 import msgspec
 
@@ -76,6 +77,7 @@ class Bench:
         """The many queues that the cases of this cluster share."""
         self._urls = [url, *(node.url for node in cluster.nodes.values() if node.url != url)]
         self._connections: dict[int, Connection] = {}
+        self._variables: dict[str, str] = {}
         self._numbers = itertools.count()
         self._idle_cores = [0.0, 0.0]
         self._memory_mib = 0.0
@@ -94,7 +96,8 @@ class Bench:
 
     async def _connection(self, number: int) -> Connection:
         if number not in self._connections or not self._connections[number].is_open:
-            self._connections[number] = await Connection.open(self._urls[number % len(self._urls)])
+            with patch.dict(os.environ, self._variables):
+                self._connections[number] = await Connection.open(self._urls[number % len(self._urls)])
             await call(self._connections[number], "GET", "/healthz")  # a node soon closes a silent new connection
         return self._connections[number]
 
@@ -114,6 +117,13 @@ class Bench:
         async with asyncio.TaskGroup() as group:
             for connection in opened:
                 group.create_task(work_on(connection))
+
+    async def require_keys(self) -> None:
+        """Create the cluster's first access key. From then on, only `request`, `each` and `repeat` are authorized."""
+        if not self._variables:
+            key = await self.request("POST", "/v1/keys", {"roles": ["admin"]})
+            self._variables = {"TRIMARAN_KEY": f"{key['id']}:{key['secret']}"}
+            self.close()
 
     async def page(self, path: str) -> str:
         """Get a page from the leader."""

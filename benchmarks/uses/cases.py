@@ -43,6 +43,9 @@ SEND = Load("a send", messages.send, 2000)
 SEND_LARGE = Load("a send of 256 KiB", messages.send, 48, letters(LARGE), 4)
 CONSUME = Load("a receive and ack", messages.consume, 1000)
 TRANSACTION = Load("a receive, and a transaction that acks and sends", messages.consume, 600, "transaction")
+LONE_TRANSACTION = Load(
+    "a receive and a transaction, one at a time", messages.consume, 100, "transaction", connections=1
+)
 SCAN = Load("a message in an unfiltered scan", operating.scan, 10_000)
 LIST_QUEUES = Load("listing all queues", operating.list_queues, QUEUES)
 SEND_FILE = Load("a row of `send --file`, of {} with groups and keys", operating.send_file, 50_000)
@@ -67,6 +70,11 @@ MESSAGES = (
          Load("a send on a new HTTPS connection", messages.send_on_new_https_connections, 200),
          Load("the same without TLS", messages.send_on_new_connections, 200), 3, "gateways"),
     Case("nack", "HTTP", Load("a receive and nack", messages.consume, 1000, "nack"), CONSUME),
+    Case("backoff", "HTTP",
+         Load("a receive and nack with the default backoff", messages.consume, 500, "backoff"), CONSUME),
+    Case("result", "HTTP", Load("a receive, and an ack with a result", messages.consume, 500, "result"), CONSUME),
+    Case("dedup", "HTTP", Load("a send with a dedup id", messages.send_with_dedup_ids, 1000), SEND),
+    Case("signal", "HTTP", Load("a signal to a workflow that waits for {}", messages.signal, 200), TRANSACTION),
     Case("transaction", "HTTP", TRANSACTION, CONSUME),
     Case("one-group", "HTTP",
          Load("a receive and ack by 64 consumers of one FIFO group", messages.consume, 100, "ack",
@@ -80,6 +88,10 @@ TOPICS = (
          Load("a publish that matches one of {} filters", messages.publish_to_filters, 1000),
          Load("the same with one filter", messages.publish_to_filters, 1), 2, grows=True),
     Case("wide-fan-out", "HTTP", Load("a copy in a publish to {} queues", messages.fan_out, 1000), SEND, 1, grows=True),
+    # This case comes last, because its cluster then demands an access key.
+    Case("stopped", "HTTP",
+         Load("a publish to a stopped subscription", messages.publish_with_keys, 600, is_stopped=True),
+         Load("the same to one that runs", messages.publish_with_keys, 600, is_stopped=False)),
 )
 LIBRARIES = (
     Case("burst", "Python",
@@ -96,15 +108,23 @@ LIBRARIES = (
          Load("enqueuing and running a task", libraries.tasks, 1000, "jobs"),
          Load("a message that is sent, received and acked", libraries.stream_receive, 1000, with_sends=True),
          3, "total"),
+    Case("model", "Python",
+         Load("a send of a pydantic model with 100 items", libraries.send_model, 50, as_dictionary=False),
+         Load("that of its dictionary", libraries.send_model, 50, as_dictionary=True), 3, "client"),
+    Case("tuples", "Python",
+         Load("enqueuing a task with 1,000 tuples", libraries.enqueue_rows, 20, tuple),
+         Load("the same with lists", libraries.enqueue_rows, 20, list), 5.5, "client"),
+    Case("unique-batch", "Python",
+         Load("a job in a batch of {} with unique keys", libraries.enqueue_with_keys, 500, unique=True),
+         Load("the same with plain keys", libraries.enqueue_with_keys, 500, unique=False), 3, "total"),
     Case("outbox", "Python",
          Load("relaying a row of an outbox in SQLite, of {}", libraries.outbox, 20_000),
          Load("a message in a batch", messages.send_batches, 20_000), 3, "total", is_long=True),
     Case("group", "Python",
          Load("a step of a group of {}", libraries.tasks, 1000, "group"), TRANSACTION, grows=True),
-    Case("chain", "Python",
-         Load("a step of a chain of {}", libraries.tasks, 100, "chain"),
-         Load("a receive and a transaction, one at a time", messages.consume, 100, "transaction", connections=1),
+    Case("chain", "Python", Load("a step of a chain of {}", libraries.tasks, 100, "chain"), LONE_TRANSACTION,
          grows=True),
+    Case("loop", "Python", Load("a task that returns its next call", libraries.tasks, 100, "loop"), LONE_TRANSACTION),
 )
 BACKLOGS = (
     Case("start", "Command",
@@ -161,6 +181,13 @@ MANY_QUEUES = (
          Load("`queues wait` among many queues", operating.command_on_queue, 1, *COMMAND, "queues", "wait", "QUEUE",
               queues=QUEUES),
          Load("`queues show`", operating.command_on_queue, 1, *COMMAND, "queues", "show", "QUEUE"), 3, "total"),
+    Case("topic-preview", "HTTP",
+         Load("previewing the deletion of a topic with {} subscriptions", operating.preview_topic_deletion, 200),
+         Load("listing them", operating.preview_topic_deletion, 200, only_lists=True)),
+    Case("deletion", "HTTP",
+         Load("creating a queue, and deleting it after a preview, among {} with workflows",
+              operating.delete_among_workflows, 500),
+         Load("creating a queue and recording its owner", operating.create_queues, 20)),
 )
 DEFINITIONS = (
     Case("apply", "Command",

@@ -1,8 +1,12 @@
 """Loads that use the Python client, tasks, the outbox and the TypeScript client."""
 
 import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from itertools import islice
-from typing import Literal
+from typing import Any, Literal
+
+from pydantic import BaseModel
 
 from benchmarks.uses.bench import CONNECTIONS, Bench, Rounds
 from benchmarks.uses.messages import MESSAGE, TEXT, topic_of
@@ -10,7 +14,7 @@ from tests.outbox.shop import TRIMARAN, Shop, started
 from tests.typescript.package import application
 from tests.waiting import eventually
 from trimaran import AsyncClient, Client
-from trimaran.tasks import PREVIOUS, App, Worker
+from trimaran.tasks import PREVIOUS, App, BoundTask, Task, Worker
 
 CONCURRENCY = 100
 
@@ -98,24 +102,79 @@ async def stream_receive(bench: Bench, count: int, *, with_sends: bool = False) 
         yield await bench.measure(count, work(name))
 
 
-async def tasks(bench: Bench, count: int, shape: Literal["jobs", "group", "chain"]) -> Rounds:
-    """Enqueue tasks that return their argument of 100 bytes, and run them in one worker."""
+class Item(BaseModel):
+    article: str
+    count: int
+    price: float
+    stores: list[str]
+
+
+class Order(BaseModel):
+    items: list[Item]
+
+
+async def send_model(bench: Bench, count: int, *, as_dictionary: bool) -> Rounds:
+    """Send a pydantic model with 100 items to a typed queue, or its dictionary to a plain one."""
+    order = Order(items=[Item(article=f"A-{at}", count=at, price=1.85, stores=["north", "dock"]) for at in range(100)])
+    name = await bench.queue()
+    async with AsyncClient(bench.url) as client:
+        plain = client.queue(name)
+        typed = client.queue(name, Order)
+        while True:
+            yield await bench.repeat(
+                count, lambda *_: plain.send(order.model_dump()) if as_dictionary else typed.send(order), 1
+            )
+
+
+@asynccontextmanager
+async def _task(bench: Bench) -> AsyncIterator[Task[[Any], None]]:
+    """Yield a task that no worker runs."""
+
+    async def store(rows: Any) -> None:
+        pass
+
+    app = App(bench.url, queue=bench.new_name())
+    try:
+        yield app.task(name="store")(store)
+    finally:
+        await app.close()
+
+
+async def enqueue_rows(bench: Bench, count: int, row_type: Callable[[tuple[object, ...]], object]) -> Rounds:
+    """Enqueue a task whose argument has 1,000 rows."""
+    rows = [row_type((at, "rope", 1.85)) for at in range(1000)]
+    async with _task(bench) as task:
+        while True:
+            yield await bench.repeat(count, lambda *_: task.aenqueue(rows), 1)
+
+
+async def enqueue_with_keys(bench: Bench, count: int, *, unique: bool) -> Rounds:
+    async with _task(bench) as task:
+        while True:
+            calls = (task.using(key=bench.new_name(), unique=unique).bind(at) for at in range(count))
+            yield await bench.measure(count, task.app.aenqueue_batch(calls))
+
+
+async def tasks(bench: Bench, count: int, shape: Literal["jobs", "group", "chain", "loop"]) -> Rounds:
+    """Run tasks that return their argument of 100 bytes in one worker. In a loop, each returns the next call."""
 
     async def work() -> None:
         app = App(bench.url)
         left = count
 
         @app.task(name="echo")
-        async def echo(text: str) -> str:
+        async def echo(text: str) -> BoundTask[str] | str:
             nonlocal left
             left -= 1
             if not left:
                 worker.stop()
-            return text
+            return echo.bind(text) if shape == "loop" and left else text
 
         first = echo.bind(TEXT[:100])
         if shape == "jobs":
             await app.aenqueue_batch([first] * count)
+        elif shape == "loop":
+            await app.aenqueue_batch([first])
         elif shape == "group":
             await app.group([first] * count).aenqueue()
         else:

@@ -13,7 +13,8 @@ import msgspec
 
 from benchmarks.sizes.nodes import BenchCluster
 from benchmarks.sizes.traffic import KIB
-from benchmarks.uses.bench import CONNECTIONS, Bench, Rounds, call, started
+from benchmarks.uses.bench import CONNECTIONS, Bench, Cost, Rounds, call, started
+from tests.waiting import eventually
 from trimaran.cli.loadgen.connection import Connection
 from trimaran.cli.terminal.output import CA_VARIABLE
 from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, issue
@@ -46,6 +47,12 @@ async def send(bench: Bench, count: int, message: object = MESSAGE, connections:
     content = msgspec.json.encode(message)
     while True:
         yield await bench.repeat(count, lambda on, _: call(on, "POST", path, content), connections)
+
+
+async def send_with_dedup_ids(bench: Bench, count: int) -> Rounds:
+    path = f"/v1/queues/{await bench.queue()}/messages"
+    while True:
+        yield await bench.repeat(count, lambda on, _: call(on, "POST", path, MESSAGE | {"dedup_id": bench.new_name()}))
 
 
 async def send_batches(bench: Bench, count: int, message: object = MESSAGE) -> Rounds:
@@ -98,7 +105,7 @@ async def send_on_new_https_connections(bench: Bench, count: int) -> Rounds:
 async def consume(
     bench: Bench,
     count: int,
-    then: Literal["ack", "nack", "transaction"] = "ack",
+    then: Literal["ack", "result", "nack", "backoff", "transaction"] = "ack",
     message: object = MESSAGE,
     connections: int = CONNECTIONS,
     *,
@@ -117,9 +124,12 @@ async def consume(
         receipts = {"receipts": [received[0]["receipt"]]}
         if then == "transaction":
             await call(on, "POST", "/v1/transactions", {"acks": [{"queue": queue, **receipts}], "sends": sends})
+        elif then in ("ack", "result"):
+            notes = {"notes": {received[0]["receipt"]: TEXT[:100]}} if then == "result" else {}
+            await call(on, "POST", f"/v1/queues/{queue}/ack", {**receipts, **notes})
         else:
             delay = {"delay_ms": 3_600_000} if then == "nack" else {}
-            await call(on, "POST", f"/v1/queues/{queue}/{then}", {**receipts, **delay})
+            await call(on, "POST", f"/v1/queues/{queue}/nack", {**receipts, **delay})
 
     while True:
         await bench.fill(queue, count, message)
@@ -146,6 +156,42 @@ async def publish(bench: Bench, count: int, queues: int) -> Rounds:
     path = await _path_to_new_queues(bench, queues)
     while True:
         yield await bench.repeat(count, lambda on, _: call(on, "POST", path, MESSAGE))
+
+
+async def publish_with_keys(bench: Bench, count: int, *, is_stopped: bool) -> Rounds:
+    """Publish to one subscription, which has run on the rights of a revoked key if it `is_stopped`."""
+    await bench.require_keys()
+    key = await bench.request("POST", "/v1/keys", {"roles": ["manager"]})
+    topic = f"/v1/topics/{await topic_of(bench, [])}"
+    authorization = aiohttp.encode_basic_auth(key["id"], key["secret"])
+    async with bench.cluster.http.put(
+        f"{bench.url}{topic}/subscriptions/s",
+        json={"queue": await bench.queue()},
+        headers={"Authorization": authorization},
+        raise_for_status=True,
+    ):
+        if is_stopped:
+            await bench.request("DELETE", f"/v1/keys/{key['id']}")
+    assert ("stopped" in await bench.request("GET", f"{topic}/subscriptions/s")) == is_stopped
+    while True:
+        yield await bench.repeat(count, lambda on, _: call(on, "POST", f"{topic}/messages", MESSAGE))
+
+
+async def signal(bench: Bench, count: int) -> Rounds:
+    """Send each signal of a workflow whose steps all wait for one."""
+    waits = [{"signal": f"s{at}", "message": MESSAGE | {"delay_ms": 3_600_000}} for at in range(count)]
+
+    async def work(path: str) -> Cost:
+        await bench.request("POST", path, {"nodes": [{"group": count}, *waits]})
+
+        async def are_all_waiting() -> bool:
+            return bool((await bench.request("GET", path))["steps"]["enqueued"] == count)
+
+        await eventually(are_all_waiting, "all steps wait for their signals")
+        return await bench.repeat(count, lambda on, at: call(on, "POST", f"{path}/signals/s{at}", {"value": True}))
+
+    while True:
+        yield await work(f"/v1/queues/{await bench.queue()}/workflows/{bench.new_name()}")
 
 
 async def fan_out(bench: Bench, queues: int) -> Rounds:

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from typing import Literal
 
 from benchmarks.uses.bench import BATCH, Bench, Rounds, call
-from benchmarks.uses.messages import MESSAGE
+from benchmarks.uses.messages import MESSAGE, topic_of
 from tests.console.html_forms import button
 from tests.console.visitor import Page
 from tests.processes.deployed import COMMAND
@@ -172,12 +172,35 @@ async def create_queues(bench: Bench, queues: int) -> Rounds:
 # --- among many queues ---
 
 
+async def preview_topic_deletion(bench: Bench, subscriptions: int, *, only_lists: bool = False) -> Rounds:
+    topic = await topic_of(bench, [{"queue": name} for name in await crowd(bench, subscriptions)])
+    method, rest = ("GET", "/subscriptions") if only_lists else ("DELETE", "?dry_run=true")
+    async for cost in _viewing(bench, lambda: bench.request(method, f"/v1/topics/{topic}{rest}")):
+        yield cost
+
+
 async def record_owners(bench: Bench, queues: int, *, of_last: bool) -> Rounds:
     names = sorted(await crowd(bench, queues), reverse=of_last)[: max(1, queues // 20)]
     while True:
         yield await bench.repeat(
             bench.scaled(200), lambda on, at: call(on, "PUT", f"/v1/owners/queue:{names[at % len(names)]}", OWNER), 8
         )
+
+
+async def delete_among_workflows(bench: Bench, queues: int) -> Rounds:
+    """Create a queue, preview its deletion and delete it, while each of many other queues has a workflow."""
+    names = await crowd(bench, queues)
+    flow = {"nodes": [{"message": MESSAGE}]}
+    await bench.each(queues, lambda on, at: call(on, "POST", f"/v1/queues/{names[at]}/workflows/{names[at]}", flow))
+
+    async def work(on: Connection, _: int) -> None:
+        path = f"/v1/queues/{bench.new_name()}"
+        await call(on, "PUT", path, {})
+        await call(on, "DELETE", f"{path}?dry_run=true")
+        await call(on, "DELETE", path)
+
+    while True:
+        yield await bench.repeat(bench.scaled(20), work, 1)
 
 
 async def list_queues(bench: Bench, queues: int) -> Rounds:
