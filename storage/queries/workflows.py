@@ -89,11 +89,11 @@ def _describe(state: State, workflow: Workflow, only_name: str) -> WorkflowInfo:
     blocking = [name for name in queues if state.first(stored.blocked_prefix(name) + keys.u32(workflow.number))]
     if read_level(state) < PIPELINES_LEVEL:
         return WorkflowInfo(workflow, failures, blocking)
-    if only_name:
-        named = [(only_name, state.get(stored.counts_key(workflow.number, only_name)) or b"")]
-    else:
-        named = _by_name(state, stored.counts_key(workflow.number, ""))
-    counts = {name: stored.decode_counts(record) for name, record in named if record}
+    counts = {
+        name: stored.decode_counts(record)
+        for name, record in _by_name(state, stored.counts_key(workflow.number, ""), only_name)
+        if name == (only_name or name)
+    }
     signals = {
         name: signal_state
         for name, record in _by_name(state, stored.signal_key(workflow.number, ""))
@@ -102,8 +102,8 @@ def _describe(state: State, workflow: Workflow, only_name: str) -> WorkflowInfo:
     return DetailedWorkflowInfo(workflow, failures, blocking, _submission(state, workflow), counts, signals)
 
 
-def _by_name(state: State, prefix: bytes) -> list[tuple[str, bytes]]:
-    found = islice(state.scan(prefix), NAMES_MAX)
+def _by_name(state: State, prefix: bytes, start: str = "") -> list[tuple[str, bytes]]:
+    found = islice(state.scan(prefix + start.encode()), NAMES_MAX)
     return [(key[len(prefix) :].decode(), record) for key, record in found]
 
 

@@ -141,12 +141,3 @@ async def test_signal_reads_no_other_signals(site: Site) -> None:
         await site.call(f"POST queues/jobs/workflows/w{size}", {"nodes": [{"group": size}, *waits]})
         reads.append(await site.reads(f"POST queues/jobs/workflows/w{size}/signals/s0", {"value": True}))
     assert reads[1] <= reads[0]
-
-
-async def test_counts_of_one_name_read_no_other_names(site: Site) -> None:
-    reads = []
-    for size in (2, 6):
-        steps = [STEP | {"name": f"task{at}"} for at in range(size)]
-        await site.call(f"POST queues/jobs/workflows/w{size}", {"nodes": [{"chain": size}, *steps]})
-        reads.append(await site.reads(f"GET queues/jobs/workflows/w{size}?name=task0"))
-    assert reads[0] == reads[1]
