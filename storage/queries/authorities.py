@@ -31,7 +31,7 @@ from trimaran.storage.subscription_queues import holding_queue, is_subscription_
 
 _FLOWS = (keys.AUTHORITIES, keys.PUSH_TARGETS, keys.SUBSCRIPTIONS, keys.SCHEDULES)
 """The key prefixes under which the resources that can stop are found, in key order."""
-_FLOW_BYTES = 8 * LIST_RECORD_BYTES
+_FLOW_BYTES = 16 * LIST_RECORD_BYTES
 """What the records that are read to examine a resource count towards `LIST_BYTES_MAX`."""
 
 
