@@ -331,6 +331,12 @@ DEAD_LETTER_STEPS = 4
 WAIT_MS_MAX = 20_000
 """The longest wait of a receive. Long polls must end before proxies time them out."""
 
+AWAIT_MESSAGES_MAX = 100
+"""Maximum messages whose states one query returns. The leader reads them in one tick."""
+
+AWAIT_NOTE_BYTES_MAX = 256 * 1024
+"""Total size of the notes after which such a query omits the remaining messages."""
+
 TAGS_MAX = 50
 """Maximum tags of a queue, as in SQS. At level 7 it also limits the members of the setting `sqs`."""
 

@@ -8,7 +8,7 @@ import msgspec
 
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.storage.limits import WAIT_MS_MAX
-from trimaran.storage.operations.messages import AwaitCompletion
+from trimaran.storage.operations.messages import AwaitCompletion, AwaitCompletions
 from trimaran.storage.operations.waiting import wait_ms_of
 
 MessageRef = tuple[str, int]
@@ -40,6 +40,9 @@ class CompletionWaiters:
         message = (request.operation.resource_names[0], message_id)
         if isinstance(request.operation, AwaitCompletion):
             request.operation = msgspec.structs.replace(request.operation, message_id=message_id)
+        elif isinstance(request.operation, AwaitCompletions):
+            messages = [message_id, *request.operation.messages[1:]]
+            request.operation = msgspec.structs.replace(request.operation, messages=messages)
         # Replace an earlier copy of the request, which a gateway resends after it has reconnected.
         self.cancel(*request_id)
         self._messages[request_id] = message

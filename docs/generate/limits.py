@@ -61,6 +61,8 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
         "Request line and headers": size(HEAD_BYTES_MAX),
         "Message bodies in one receive or one page": size(limits.RECEIVE_BYTES_MAX),
         "Wait of a receive (long polling)": duration(limits.WAIT_MS_MAX),
+        "Messages in one `await`": limits.AWAIT_MESSAGES_MAX,
+        "Size of the notes after which an `await` omits further messages": size(limits.AWAIT_NOTE_BYTES_MAX),
         "Steps in a transaction": limits.TRANSACTION_STEPS_MAX,
         "Messages that a transaction settles and sends": limits.TRANSACTION_MESSAGES_MAX,
         "Total size of the notes in a transaction": size(limits.TRANSACTION_NOTE_BYTES_MAX),

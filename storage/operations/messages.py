@@ -3,7 +3,7 @@
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import LISTED_LIFETIMES_LEVEL
+from trimaran.storage.levels import LISTED_LIFETIMES_LEVEL, MANY_COMPLETIONS_LEVEL
 from trimaran.storage.limits import (
     HOLD_MS_MAX,
     ID_END,
@@ -154,6 +154,22 @@ class AwaitCompletion(Returns["MessageStatus"], frozen=True, tag=56):
         return None if outcome.is_end else outcome.message_id
 
 
+class AwaitCompletions(Returns["MessageStatuses"], frozen=True, tag=360):
+    """Wait as `AwaitCompletion` does for the first of several messages, then return their statuses."""
+
+    traits = Traits(Right.LOOK, Scope.QUEUE, waits=True, level=MANY_COMPLETIONS_LEVEL)
+
+    queue: str
+    messages: list[int | str]
+    """The id or the key of each."""
+    wait_ms: int = 0
+    sender: str = ""
+
+    def awaited_id(self, outcome: MessageStatuses) -> int | None:
+        first = outcome.statuses[0]
+        return None if first is None or first.is_end else first.message_id
+
+
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
@@ -258,6 +274,12 @@ class ContinuedStatus(MessageStatus, frozen=True, tag=314):
     workflow: str = ""
 
 
+class MessageStatuses(msgspec.Struct, array_like=True, frozen=True, tag=360):
+    """The statuses of one or more of the first messages of a query. None stands for a refusal."""
+
+    statuses: list[MessageStatus | ContinuedStatus | None]
+
+
 class MessageSender(msgspec.Struct, array_like=True, frozen=True, tag=263):
     """The id of the access key that sent a message; empty if it is not recorded, or the message is gone."""
 
@@ -290,7 +312,15 @@ class Lifetimes(msgspec.Struct, array_like=True, frozen=True, tag=293):
 
 MessageOperation = ChangeMessage | CancelMessage
 MessageQuery = (
-    Browse | GetMessage | FindMessages | GetHistory | ExplainMessage | AwaitCompletion | GetSender | GetLifetimes
+    Browse
+    | GetMessage
+    | FindMessages
+    | GetHistory
+    | ExplainMessage
+    | AwaitCompletion
+    | AwaitCompletions
+    | GetSender
+    | GetLifetimes
 )
 MessageOutcome = (
     MessageList
@@ -300,6 +330,7 @@ MessageOutcome = (
     | Reasons
     | MessageStatus
     | ContinuedStatus
+    | MessageStatuses
     | MessageSender
     | Lifetimes
 )

@@ -3,10 +3,11 @@
 from trimaran.storage import keys, records
 from trimaran.storage.authorities import lineage
 from trimaran.storage.base.protocols import State
-from trimaran.storage.limits import ID_END
+from trimaran.storage.limits import AWAIT_MESSAGES_MAX, AWAIT_NOTE_BYTES_MAX, ID_END, KEY_BYTES_MAX
 from trimaran.storage.lookup import find_message, find_queue, state_of
 from trimaran.storage.operations.messages import (
     AwaitCompletion,
+    AwaitCompletions,
     ContinuedStatus,
     FinalState,
     GetSender,
@@ -14,8 +15,15 @@ from trimaran.storage.operations.messages import (
     MessageHistory,
     MessageSender,
     MessageStatus,
+    MessageStatuses,
 )
-from trimaran.storage.operations.refusals import MESSAGE_NOT_FOUND, QUEUE_NOT_FOUND, RESULT_FORBIDDEN, Refused
+from trimaran.storage.operations.refusals import (
+    MALFORMED,
+    MESSAGE_NOT_FOUND,
+    QUEUE_NOT_FOUND,
+    RESULT_FORBIDDEN,
+    Refused,
+)
 from trimaran.storage.records import DEAD, Chunk, Event, History, NoteWithSender, Queue, Segment
 from trimaran.storage.records.workflows import id_of_job
 from trimaran.storage.work import history, tracebacks
@@ -51,6 +59,8 @@ def history_of(
 
 def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
     """Return the current or final state of a message."""
+    if not 0 <= query.message_id < ID_END or len(query.key.encode()) > KEY_BYTES_MAX:
+        return Refused(MALFORMED)
     queue = find_queue(state, query.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
@@ -72,6 +82,27 @@ def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
         return MessageStatus(message_id, "", "", text, final_state)
     dead = found[2].dead if found[2].due_ms == DEAD else None
     return MessageStatus(message_id, state_of(found[2]), "" if dead is None else dead.reason, text)
+
+
+def statuses_of(state: State, query: AwaitCompletions) -> MessageStatuses | Refused:
+    """Return the states of several messages, until their notes reach `AWAIT_NOTE_BYTES_MAX`."""
+    if not 0 < len(query.messages) <= AWAIT_MESSAGES_MAX:
+        return Refused(MALFORMED)
+    statuses: list[MessageStatus | None] = []
+    note_bytes = 0
+    for message in query.messages:
+        message_id, key = (0, message) if isinstance(message, str) else (message, "")
+        found = status_of(state, AwaitCompletion(query.queue, message_id, key, sender=query.sender))
+        if isinstance(found, MessageStatus):
+            statuses.append(found)
+            note_bytes += len((found.note or "").encode())
+        elif found.code in (MESSAGE_NOT_FOUND, RESULT_FORBIDDEN):
+            statuses.append(None)
+        else:
+            return found
+        if note_bytes >= AWAIT_NOTE_BYTES_MAX:
+            break
+    return MessageStatuses(statuses)
 
 
 def sender_of(state: State, query: GetSender) -> MessageSender | Refused:

@@ -12,6 +12,7 @@ from trimaran.storage.lookup import find_message, find_queue, read_for_display, 
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.messages import (
     AwaitCompletion,
+    AwaitCompletions,
     Browse,
     ExplainMessage,
     FindMessages,
@@ -60,9 +61,9 @@ def answer(state: State, query: MessageQuery) -> tuple[Outcome, bytes]:
                 return Refused(MALFORMED), b""
             return _lifetimes(state, query), b""
         case AwaitCompletion():
-            if not 0 <= query.message_id < ID_END or len(query.key.encode()) > KEY_BYTES_MAX:
-                return Refused(MALFORMED), b""
             return final_states.status_of(state, query), b""
+        case AwaitCompletions():
+            return final_states.statuses_of(state, query), b""
 
 
 def _browse(state: State, query: Browse | FindMessages) -> tuple[Outcome, bytes]:

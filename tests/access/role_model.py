@@ -16,7 +16,7 @@ TABLE = {
 
 ON_ONE_RESOURCE = {
     ("see", "queue"): "GetQueue GetHistory ExplainMessage AwaitCompletion GetPushTarget ListOrigins GetRedrive "
-    "CountRetries GetSender GetBoundary "
+    "AwaitCompletions CountRetries GetSender GetBoundary "
     "ListRedrives GetWorkflow ListWorkflows ListSteps ReadWorkflowResult",  # the routes check the workflow's queues
     ("read", "queue"): "Browse GetMessage GetLifetimes FindMessages PreviewRedrive GroupDeadLetters GroupByTask "
     "SearchContent ListHolders "

@@ -400,6 +400,7 @@ async def test_revoked_key_gets_no_messages_from_a_pending_long_poll(node: Gatew
 LONG_POLLS = {
     "Receive": ("POST", "/v1/queues/jobs/receive", {}),
     "AwaitCompletion": ("GET", "/v1/queues/jobs/await?message_id=1"),
+    "AwaitCompletions": ("POST", "/v1/queues/jobs/await", {"message_ids": [1, 2]}),
     "GetWorkflow": ("GET", "/v1/queues/jobs/workflows/w"),
 }
 """A request for each operation that waits."""

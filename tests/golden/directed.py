@@ -1418,6 +1418,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         for query in (messages.GetMessage, messages.GetHistory, messages.ExplainMessage, messages.AwaitCompletion):
             yield query(queue, 1)
         yield messages.AwaitCompletion(queue, 1, sender="B")
+        yield messages.AwaitCompletions(queue, [1, "k", 7], sender="B")
         yield from (messages.GetSender(queue, 1), messages.GetLifetimes(queue, [1, 7]))
         yield from (redrive.GetRedrive(queue, 1), redrive.ListRedrives(queue), redrive.PreviewRedrive(queue))
         yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))

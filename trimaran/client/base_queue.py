@@ -62,7 +62,12 @@ class BaseQueue[T]:
         """
         self.ack_carriers: dict[AckCarrier, None] = {}
         self._settings = CachedSettings(client.nodes, self.path, LEASE_AGE_S_MAX)
+        self.settings_reads: Batcher[None, dict[str, Any]] = Batcher(self._read_settings, lambda _: 0)
+        """Reads the current settings. The callers that wait for a request to start share it."""
         self._omits_tracebacks_until_s = 0.0
+
+    async def _read_settings(self, callers: Sequence[None]) -> list[dict[str, Any]]:
+        return [(await self.client.nodes.request("GET", self.path)).document["settings"]] * len(callers)
 
     async def _with_lease(self, params: dict[str, Any]) -> dict[str, Any]:
         """Add the queue's lease to the fields of a receive, unless they have one. Extensions need its length too."""

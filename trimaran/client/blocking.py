@@ -276,6 +276,10 @@ class Queue[T]:
         """Wait until a message is acked, removed or dead-lettered, and return its final state."""
         return LOOP.run(self.core.wait_for(message_id, key=key, timeout=timeout))
 
+    def wait_for_all(self, message_ids: Iterable[int], *, timeout: Duration | None = None) -> list[dict[str, Any]]:
+        """Like `wait_for`, for any number of messages. Returns their final states in order, and needs few requests."""
+        return LOOP.run(self.core.wait_for_all(list(message_ids), timeout=timeout))
+
     def wait_until_done(
         self, timeout: Duration | None = None, *, on_progress: Callable[[QueueProgress], object] | None = None
     ) -> QueueOutcome:

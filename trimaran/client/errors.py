@@ -18,6 +18,9 @@ from typing import Any, Literal, cast
 from trimaran.client.options import Duration
 from trimaran.common.retry_after import retry_after_s
 
+NOT_UPGRADED = ("upgrade-not-finished", "http")
+"""The `error_type` of a new request during an upgrade, from a node of this release and from one without the route."""
+
 
 class TrimaranError(Exception):
     """Base class of the client's errors. All of them can be copied and pickled, for example by a process pool."""

@@ -1,6 +1,7 @@
 """Automatic lease extension for the messages that a client has received and not yet settled."""
 
 import asyncio
+import math
 import sys
 import time
 from collections import defaultdict
@@ -10,6 +11,7 @@ from weakref import WeakValueDictionary
 
 from trimaran.client.errors import APIError, NotFound, Unavailable
 from trimaran.client.nodes import Nodes
+from trimaran.client.options import Duration, milliseconds
 from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S
 
 RENEWAL_DIVISOR = 3
@@ -26,6 +28,16 @@ def now_s() -> float:
     if sys.platform == "win32":
         return time.monotonic()
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+def deadline_s(timeout: Duration | None) -> float:
+    """Return the value of `now_s` at which a timeout ends."""
+    return math.inf if timeout is None else now_s() + milliseconds(timeout) / 1000
+
+
+def remaining_s(until_s: float) -> float | None:
+    """Return the timeout that ends at a deadline."""
+    return None if until_s == math.inf else max(0.0, until_s - now_s())
 
 
 class SourceQueue(Protocol):

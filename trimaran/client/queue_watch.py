@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from trimaran.client.errors import AccessDenied, Conflict, NotFound, TooManyRequests, Unavailable
-from trimaran.client.leases import now_s
+from trimaran.client.leases import deadline_s, now_s
 from trimaran.client.nodes import Nodes
-from trimaran.client.options import Duration, milliseconds
+from trimaran.client.options import Duration
 from trimaran.client.pending_work import PendingWork, describe_signals, read_queue
 from trimaran.common.balances import LOSS_CAUSES, lost
 
@@ -96,7 +96,7 @@ class QueueWatch:
     def __init__(self, nodes: Nodes, queue: str, timeout: Duration | None) -> None:
         self._nodes = nodes
         self._queue = queue
-        self._until_s = math.inf if timeout is None else now_s() + milliseconds(timeout) / 1000
+        self._until_s = deadline_s(timeout)
         self._pending = PendingWork(nodes, queue)
         self._first: dict[str, Any] = {}
         self._latest: dict[str, Any] = {}

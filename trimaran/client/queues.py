@@ -1,20 +1,21 @@
 """`AsyncQueue`: sending, receiving, inspecting and redriving messages."""
 
 import asyncio
-import math
 from collections import Counter
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from operator import methodcaller
 from typing import Any, Self, Unpack
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 
 from trimaran.client.base_client import BaseClient
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.batcher import Batcher
+from trimaran.client.completions import Completion, ReadAhead, has_ended, read_completion
 from trimaran.client.declarations import declare_queue
 from trimaran.client.errors import Conflict, NotFound, Unavailable
-from trimaran.client.leases import now_s
+from trimaran.client.leases import deadline_s, now_s
 from trimaran.client.messages import AsyncMessage, messages_of
 from trimaran.client.options import (
     Changes,
@@ -322,18 +323,31 @@ class AsyncQueue[T](BaseQueue[T], Portable):
             TimeoutError: The message is still in the queue after `timeout`.
             NotFound: The message does not exist, or its final state is no longer stored.
         """
-        until_s = math.inf if timeout is None else now_s() + milliseconds(timeout) / 1000
-        while True:
-            left_s = max(0.0, min(until_s - now_s(), WAIT_S))
-            selector = {"message_id": message_id} if key is None else {"key": key}
-            path = f"{self.path}/await?{urlencode(selector | {'wait_ms': round(1000 * left_s)})}"
-            result: dict[str, Any] = (await self.client.nodes.request("GET", path)).document
-            if result["state"] in ("gone", "dead"):
-                return result
+        message = int(message_id or 0) if key is None else str(key)
+        return await self._wait(partial(read_completion, self.client.nodes, self.name), message, deadline_s(timeout))
+
+    async def wait_for_all(
+        self, message_ids: Iterable[int], *, timeout: Duration | None = None
+    ) -> list[dict[str, Any]]:
+        """Like `wait_for`, for any number of messages. Returns their final states in order, and needs few requests.
+
+        Args:
+            message_ids: The ids of the messages, such as those from `send_batch`.
+            timeout: The longest time to wait for all of them. By default there is no limit.
+        """
+        ids = list(map(int, message_ids))
+        read = partial(ReadAhead(self.name, ids, is_eager=True).read, self.client.nodes)
+        until_s = deadline_s(timeout)
+        return [await self._wait(read, each, until_s) for each in ids]
+
+    async def _wait(
+        self, read: Callable[[Any, float], Awaitable[Completion]], message: int | str, until_s: float
+    ) -> Completion:
+        while not has_ended(found := await read(message, max(0.0, min(until_s - now_s(), WAIT_S)))):
+            message = found["message_id"]
             if now_s() >= until_s:
-                raise TimeoutError(f"message {result['message_id']} of {self.name} is still {result['state']}")
-            message_id = result["message_id"]
-            key = None
+                raise TimeoutError(f"message {message} of {self.name} is still {found['state']}")
+        return found
 
     async def wait_until_done(
         self, timeout: Duration | None = None, *, on_progress: Callable[[QueueProgress], object] | None = None

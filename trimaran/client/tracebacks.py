@@ -2,6 +2,7 @@
 
 from itertools import groupby
 from traceback import format_exception
+from types import TracebackType
 
 TRACEBACK_BYTES_MAX = 16_000
 PART_BYTES_MAX = 2000
@@ -14,13 +15,12 @@ def format_traceback(error: BaseException) -> str:
     If the text is too long, frames are removed from the middle of each stack. The first frames are kept because they
     show the application's entry point. The last frames are kept because they show where the error was raised.
     """
-    trace = error.__traceback__
-    if trace is None and error.__cause__ is None:
+    if error.__traceback__ is None and error.__cause__ is None:
         return ""
     try:
-        while trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith("trimaran."):
-            trace = trace.tb_next
-        parts = [shorten(part, PART_BYTES_MAX) for part in format_exception(type(error), error, trace)]
+        parts = [
+            shorten(part, PART_BYTES_MAX) for part in format_exception(type(error), error, application_frames(error))
+        ]
     except Exception:
         # Formatting calls methods of the exception, which may raise. Such an error must not prevent the nack.
         return ""
@@ -31,6 +31,14 @@ def format_traceback(error: BaseException) -> str:
         if len(text.encode()) <= TRACEBACK_BYTES_MAX:
             break
     return text
+
+
+def application_frames(error: BaseException) -> TracebackType | None:
+    """Return an exception's traceback without the frames of this package that lead to the application's code."""
+    trace = error.__traceback__
+    while trace is not None and str(trace.tb_frame.f_globals.get("__name__")).startswith("trimaran."):
+        trace = trace.tb_next
+    return trace
 
 
 def shorten(text: str, bytes_max: int = TRACEBACK_BYTES_MAX) -> str:

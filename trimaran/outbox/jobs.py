@@ -8,8 +8,8 @@ from typing import Any, NamedTuple, cast
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import NotFound, Unavailable
-from trimaran.client.leases import now_s
-from trimaran.client.options import Duration, milliseconds
+from trimaran.client.leases import deadline_s, now_s, remaining_s
+from trimaran.client.options import Duration
 from trimaran.tasks.app import App
 from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.status import observe
@@ -65,14 +65,6 @@ class PendingRef(NamedTuple):
             pause_s = min(1.5 * pause_s, POLL_MAX_S)
 
 
-def _deadline_s(timeout: Duration | None) -> float:
-    return math.inf if timeout is None else now_s() + milliseconds(timeout) / 1000
-
-
-def _remaining_s(until_s: float) -> float | None:
-    return None if until_s == math.inf else max(0.0, until_s - now_s())
-
-
 class OutboxJob[T, H]:
     """A handle for a task or a workflow, returned by `Outbox.enqueue`. Wait on it only after the commit.
 
@@ -101,15 +93,15 @@ class OutboxJob[T, H]:
             ValueError: The task was enqueued with a `key` or a `dedup_id` of its own.
         """
         app, task, _, queue, *_ = self._ref
-        message_id = in_background(self._ref.message_id(app.client.core, _deadline_s(timeout)))
+        message_id = in_background(self._ref.message_id(app.client.core, deadline_s(timeout)))
         if task is None:
             return cast(H, WorkflowJob(self._ref.workflow(is_stored=True)))
         return cast(H, task.job(message_id, queue=queue))
 
     def result(self, timeout: Duration | None = None) -> T:
         """Wait for the result. The errors are those of `relayed` and of `Job.result`."""
-        until_s = _deadline_s(timeout)
-        return cast(Job[T], self.relayed(timeout)).result(_remaining_s(until_s))
+        until_s = deadline_s(timeout)
+        return cast(Job[T], self.relayed(timeout)).result(remaining_s(until_s))
 
     def __repr__(self) -> str:
         return f"<outbox job {self.id}>"
@@ -133,15 +125,15 @@ class AsyncOutboxJob[T, H]:
     async def relayed(self, timeout: Duration | None = None) -> H:
         """Wait until the relay has sent the row, and return the ordinary `AsyncJob` or `AsyncWorkflowJob`."""
         app, task, _, queue, *_ = self._ref
-        message_id = await self._ref.message_id(await app.async_client(), _deadline_s(timeout))
+        message_id = await self._ref.message_id(await app.async_client(), deadline_s(timeout))
         if task is None:
             return cast(H, AsyncWorkflowJob(self._ref.workflow(is_stored=True)))
         return cast(H, task.ajob(message_id, queue=queue))
 
     async def result(self, timeout: Duration | None = None) -> T:
         """Wait for the result. See `OutboxJob.result`."""
-        until_s = _deadline_s(timeout)
-        return await cast(AsyncJob[T], await self.relayed(timeout)).result(_remaining_s(until_s))
+        until_s = deadline_s(timeout)
+        return await cast(AsyncJob[T], await self.relayed(timeout)).result(remaining_s(until_s))
 
     def __repr__(self) -> str:
         return f"<outbox job {self.id}>"

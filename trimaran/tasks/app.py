@@ -4,7 +4,7 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeForm, overload
+from typing import Any, Literal, Protocol, TypeForm, overload
 from weakref import WeakKeyDictionary
 
 lazy from sqlalchemy import URL, Engine
@@ -14,11 +14,13 @@ from trimaran.client.blocking import Client
 from trimaran.client.blueprint import Blueprint
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
 from trimaran.client.credentials import TemporaryKey
+from trimaran.client.errors import TaskFailed
 from trimaran.client.options import Duration, Settings, milliseconds
 from trimaran.client.pickling import Portable
 from trimaran.client.queues import AsyncQueue
 from trimaran.client.transport.preloading import preload
 from trimaran.tasks import tracing
+from trimaran.tasks.batches import batch_refs, read_results, refs_of
 from trimaran.tasks.hooks import FailureHook, WorkerHook
 from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.middleware import Call, Middleware, call_middleware
@@ -44,6 +46,7 @@ preload()
 type OutboxDatabase = str | URL | Engine | Database
 """An alias is evaluated on demand, so `inspect.signature(App)` works without SQLAlchemy."""
 type ReturnedWork[T] = Work[T] | Coroutine[Any, Any, Work[T]]
+type AnyJob[T] = Job[T] | AsyncJob[T]
 
 
 class App(Portable):
@@ -301,7 +304,7 @@ class App(Portable):
         """
         calls = list(calls)
         places = in_background(send_batch(self, self.client.core, calls, idempotency_key))
-        return [Job(call.task.enqueued(*place)) for call, place in zip(calls, places, strict=True)]
+        return list(map(Job, batch_refs(calls, places)))
 
     async def aenqueue_batch[T](
         self, calls: Iterable[BoundTask[T]], *, idempotency_key: str | None = None
@@ -309,7 +312,47 @@ class App(Portable):
         """The asyncio version of `enqueue_batch`."""
         calls = list(calls)
         places = await send_batch(self, await self.async_client(), calls, idempotency_key)
-        return [AsyncJob(call.task.enqueued(*place)) for call, place in zip(calls, places, strict=True)]
+        return list(map(AsyncJob, batch_refs(calls, places)))
+
+    @overload
+    def results[T](
+        self, jobs: Iterable[AnyJob[T]], timeout: Duration | None = None, *, allow_failures: Literal[False] = False
+    ) -> list[T]: ...
+    @overload
+    def results[T](
+        self, jobs: Iterable[AnyJob[T]], timeout: Duration | None = None, *, allow_failures: bool
+    ) -> list[T | TaskFailed]: ...
+    def results(
+        self, jobs: Iterable[AnyJob[Any]], timeout: Duration | None = None, *, allow_failures: bool = False
+    ) -> list[Any]:
+        """Wait for any number of jobs, and return their results in order. One request reads up to 100 results.
+
+        Args:
+            jobs: Jobs of any of the application's tasks and queues.
+            timeout: The longest time to wait for all of them. By default there is no limit.
+            allow_failures: Whether the list has a `TaskFailed` for each job that has no result.
+
+        Raises:
+            TaskFailed: A job has no result, and all jobs before it have one. The later jobs are not cancelled.
+            TimeoutError: A job did not finish within `timeout`. You can call `results` again.
+            NotFound: The cluster has no record of a job.
+            Unavailable: The cluster is unreachable, as for `Job.result`.
+        """
+        return in_background(read_results(self.client.core, refs_of(self, jobs), timeout, allow_failures))
+
+    @overload
+    async def aresults[T](
+        self, jobs: Iterable[AnyJob[T]], timeout: Duration | None = None, *, allow_failures: Literal[False] = False
+    ) -> list[T]: ...
+    @overload
+    async def aresults[T](
+        self, jobs: Iterable[AnyJob[T]], timeout: Duration | None = None, *, allow_failures: bool
+    ) -> list[T | TaskFailed]: ...
+    async def aresults(
+        self, jobs: Iterable[AnyJob[Any]], timeout: Duration | None = None, *, allow_failures: bool = False
+    ) -> list[Any]:
+        """The asyncio version of `results`."""
+        return await read_results(await self.async_client(), refs_of(self, jobs), timeout, allow_failures)
 
     def chain(self, *steps: Member) -> Workflow:
         """Return a workflow that runs the steps one after the other: `app.chain(download.bind(url), resize).enqueue()`.

@@ -214,7 +214,7 @@ class Execution:
         reason = str(error) if isinstance(error, DeadLetter) else describe_error(error)
         message.traceback = format_traceback(error)
         known = self._app.attempt_limits
-        if not isinstance(error, DeadLetter):
+        if not (isinstance(error, DeadLetter) or 0 < (policy.attempts or 0) <= message.attempt):
             with suppress(TrimaranError):
                 known[message.queue.name] = await read_limits(message.queue)
         limits = known.get(message.queue.name, AttemptLimits())

@@ -8,9 +8,10 @@ from typing import Any, Protocol
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
 from trimaran.client.codec import from_json
+from trimaran.client.completions import ReadAhead
 from trimaran.client.errors import NotFound, TaskFailed
-from trimaran.client.leases import now_s
-from trimaran.client.options import Duration, milliseconds
+from trimaran.client.leases import deadline_s, remaining_s
+from trimaran.client.options import Duration
 from trimaran.client.pickling import Portable
 from trimaran.client.queues import AsyncQueue
 from trimaran.client.sent import Duplicate
@@ -20,7 +21,7 @@ from trimaran.tasks.handles import AsyncHandle, Clients, Handle, StepCounts, Ste
 from trimaran.tasks.ownership import stored_task
 from trimaran.tasks.pickling import TaskPickle
 from trimaran.tasks.signature import NoResult, Signature
-from trimaran.tasks.status import CONTINUED, CONTINUED_NOTE, JobState, Status, observe, wait_until_ended
+from trimaran.tasks.status import CONTINUED, CONTINUED_NOTE, JobState, Status, interpret, observe, wait_until_ended
 
 
 class Continuation(StepRequests, Protocol):
@@ -56,6 +57,8 @@ class JobRef[T](Portable):
         self.duplicate = isinstance(message_id, Duplicate)
         self._is_checked = is_checked
         self._workflow: Continuation | None = None
+        self.ahead: ReadAhead | None = None
+        """Reads the results of the job's batch."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         state = {"duplicate": self.duplicate, "_is_checked": self._is_checked}
@@ -69,9 +72,13 @@ class JobRef[T](Portable):
             raise self._not_found()
         self._is_checked = bool(task)
 
-    async def _observe(self, client: AsyncClient, wait_s: float = 0) -> JobState:
-        await self._check_task(client)
-        state = await observe(client, self.queue, self.id, wait_s)
+    async def _observe(self, client: AsyncClient, wait_s: float = 0, ahead: ReadAhead | None = None) -> JobState:
+        if ahead is None or "task_checksum" not in ahead.peek(client.nodes, self.id):
+            await self._check_task(client)
+        if ahead is None:
+            state = await observe(client, self.queue, self.id, wait_s)
+        else:
+            state = await interpret(client, self.queue, await ahead.read(client.nodes, self.id, wait_s), wait_s)
         if state.task_checksum not in (None, task_checksum(self.signature.name)):
             raise self._not_found()
         if state.workflow:
@@ -93,16 +100,15 @@ class JobRef[T](Portable):
         title = f"Task {self.signature.name} has no job {self.id} in queue {self.queue}"
         return _missing("message", title, "Get the handle from the task that enqueued the job")
 
-    async def result(self, client: AsyncClient, timeout: Duration | None) -> T:
+    async def result(self, client: AsyncClient, timeout: Duration | None, ahead: ReadAhead | None = None) -> T:
         """Wait until the job ends, and return its result."""
         check_wait([self.queue], timeout)
-        started_s = now_s()
+        until_s = deadline_s(timeout)
         result: T
         if self._workflow is None:
-            state = await wait_until_ended(partial(self._observe, client), timeout)
+            state = await wait_until_ended(partial(self._observe, client, ahead=ahead or self.ahead), timeout)
         if self._workflow is not None:
-            rest_s = None if timeout is None else max(0.0, started_s + milliseconds(timeout) / 1000 - now_s())
-            result = await self._workflow.result(client, rest_s)
+            result = await self._workflow.result(client, remaining_s(until_s))
             return result
         try:
             result = self.signature.read_result(state.result_note(self.signature.name))

@@ -112,24 +112,19 @@ def has_attempts_tag(settings: Mapping[str, Any]) -> bool:
 
 async def read_limits(queue: BaseQueue[Any]) -> AttemptLimits:
     """Fetch a queue's attempt limits."""
-    return AttemptLimits.of(await _settings(queue))
+    return AttemptLimits.of(await queue.settings_reads.submit(None))
 
 
 async def allow_attempts(queue: BaseQueue[Any], attempts: int) -> AttemptLimits:
     """Raise the queue's `attempts_max` to `attempts` if it is lower and may be changed. Returns the queue's limits."""
     while True:
-        settings = await _settings(queue)
+        settings = await queue.settings_reads.submit(None)
         limits = AttemptLimits.of(settings)
         if not (change := limits.change_to_allow(attempts, settings)):
             return limits
         instead_of = {"attempts_max": limits.highest, "tags": settings.get("tags", {})}
         if await change_queue(queue.client.nodes, queue.name, change, instead_of=instead_of):
             return await read_limits(queue)
-
-
-async def _settings(queue: BaseQueue[Any]) -> dict[str, Any]:
-    settings: dict[str, Any] = (await queue.client.nodes.request("GET", queue.path)).document["settings"]
-    return settings
 
 
 def _delay_s(delay: Duration) -> float:

@@ -18,12 +18,10 @@ from trimaran.tasks.middleware import Call
 from trimaran.tasks.signals import Wait
 from trimaran.tasks.signature import CallBody, write_body
 from trimaran.tasks.task import BoundTask, Task, TaskOptions
-from trimaran.tasks.unique import DEDUP_ID_BYTES_MAX, KEY_BYTES_MAX, check_key_is_free, has_unscoped_job, scoped
+from trimaran.tasks.unique import DEDUP_ID_BYTES_MAX, KEY_BYTES_MAX, check_keys_are_free, find_unscoped_jobs, scoped
 
 BATCH_CALLS_MAX = 1000
 """The most messages that a transaction can send."""
-LOOKUPS_MAX = 16
-"""The most unique keys of a batch that are looked up at the same time."""
 
 
 class Producer(Protocol):
@@ -66,7 +64,7 @@ async def send_call(
         call_body, message_options = _encode(call, options)
         body = Unlabelled(write_body(call_body))
         idempotency_key = options.get("idempotency_key")
-        if call_body.key and await has_unscoped_job(client, queue.name, task.name, call_body.key):
+        if call_body.key and any(await find_unscoped_jobs(client, queue.name, [call_body])):
             message_options["key"] = call_body.key
         try:
             ids.append(await queue.send(body, idempotency_key=idempotency_key, **message_options))
@@ -74,7 +72,7 @@ async def send_call(
             await app.create_queue(queue)
             ids.append(await queue.send(body, idempotency_key=idempotency_key, **message_options))
         if call_body.key and isinstance(ids[-1], Duplicate):
-            await check_key_is_free(client, queue.name, task.name, call_body.key)
+            await check_keys_are_free(client, queue.name, [call_body])
         return ids[-1]
 
     await app.apply_middleware(call, lambda: within_timeout(app, send()))
@@ -138,15 +136,15 @@ async def send_batch(
 
 
 async def _use_unscoped_keys(client: BaseClient, calls: Sequence[EncodedCall]) -> None:
-    """Make each unique call a duplicate of the job that `has_unscoped_job` finds for it.
+    """Make each unique call a duplicate of the job that `find_unscoped_jobs` finds for it.
 
     A batch is atomic, so its keys are checked before it is sent.
     """
-    for start in range(0, len(calls), LOOKUPS_MAX):
-        part = calls[start : start + LOOKUPS_MAX]
-        await asyncio.gather(*(check_key_is_free(client, queue, body.task, body.key) for queue, body, _ in part))
-        found = await asyncio.gather(*(has_unscoped_job(client, queue, body.task, body.key) for queue, body, _ in part))
-        for call in compress(part, found):
+    for queue in dict.fromkeys(call.queue for call in calls):
+        own = [call for call in calls if call.queue == queue]
+        bodies = [call.body for call in own]
+        await check_keys_are_free(client, queue, bodies)
+        for call in compress(own, await find_unscoped_jobs(client, queue, bodies)):
             call.options["key"] = call.body.key
 
 

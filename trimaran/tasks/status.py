@@ -1,17 +1,16 @@
 """Derives a job's status from the state of its message, following the message through a dead-letter queue."""
 
 import asyncio
-import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Literal, NamedTuple
-from urllib.parse import quote, urlencode
 
 from trimaran.client.base_client import BaseClient
 from trimaran.client.client import RETRY_TIMEOUT_S
+from trimaran.client.completions import Completion, read_completion
 from trimaran.client.errors import NotFound, TaskFailed, Unavailable
-from trimaran.client.leases import now_s
-from trimaran.client.options import Duration, milliseconds
+from trimaran.client.leases import deadline_s, now_s
+from trimaran.client.options import Duration
 from trimaran.client.subscription import WAIT_S
 from trimaran.common.task_marks import split_mark
 
@@ -61,8 +60,17 @@ async def observe(client: BaseClient, queue: str, job: int | str, wait_s: float 
 
     Raises `NotFound` if the cluster has no record of it.
     """
-    query = urlencode({"key" if isinstance(job, str) else "message_id": job, "wait_ms": round(1000 * wait_s)})
-    found = (await client.nodes.request("GET", f"/v1/queues/{quote(queue, safe='')}/await?{query}")).document
+    return await interpret(client, queue, await read_completion(client.nodes, queue, job, wait_s), wait_s)
+
+
+def is_result(found: Completion) -> bool:
+    """Whether a job has returned a value. Unlike a failure, which can be retried, that state never changes."""
+    is_acked = found["state"] == "gone" and found["fate"]["event"] == "acked"
+    return is_acked and "workflow" not in found and found.get("note", CONTINUED_NOTE) != CONTINUED_NOTE
+
+
+async def interpret(client: BaseClient, queue: str, found: Completion, wait_s: float) -> JobState:
+    """Like `observe`, for a job whose message has the state `found`."""
     job_id = found["message_id"]
     note, checksum = split_mark(found["note"]) if "note" in found else (None, None)
     checksum = found.get("task_checksum", checksum)
@@ -91,7 +99,7 @@ async def wait_until_ended(poll: Callable[[float], Awaitable[JobState]], timeout
 
     It outlasts an outage for as long as a client normally does, even if the application's client gives up sooner.
     """
-    until_s = math.inf if timeout is None else now_s() + milliseconds(timeout) / 1000
+    until_s = deadline_s(timeout)
     answered_s = now_s()
     while True:
         try:

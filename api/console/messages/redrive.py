@@ -25,14 +25,18 @@ GROUPS_MAX = 50
 async def task_groups(visit: Visit, queue: str) -> DeadLettersOut | None:
     """Return a queue's dead letters, grouped by the task that they call.
 
-    Return None if no dead letter is a task call, or if the query fails. The query is expensive because it reads message
-    bodies, so it goes to this node's own replica and not to the leader.
+    Return None if the query fails, or if it stops early without a task call, because a query by reason gets further.
+    This query is expensive because it reads message bodies, so it goes to this node's own replica, not to the leader.
     """
     # Ignore errors. When this function returns None, the caller groups the dead letters by reason instead. If that
     # second query also fails, the caller shows the second query's error.
     with suppress(Problem, ClusterError):
         found = await visit.read_local(group_dead_letters, DeadLettersOut, queue=queue, group_by="task")
-        return found if any(group["task"] for group in found["groups"]) else None
+        if any(group["task"] for group in found["groups"]):
+            return found
+        for group in found["groups"]:
+            del group["task"]
+        return found if found["complete"] else None
     return None
 
 

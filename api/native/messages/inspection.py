@@ -26,6 +26,7 @@ from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import FinalStateOut, Problem, invalid, refused
 from trimaran.api.http.request import (
     MESSAGE_ID_MAX,
+    RequestBody,
 )
 from trimaran.api.http.times import read_time, timestamp
 from trimaran.api.management.actions import action
@@ -37,7 +38,7 @@ from trimaran.api.native.messages.failures import failure_type, reads_failures
 from trimaran.api.native.messages.final_states import final_state_out, not_found, redact
 from trimaran.api.native.messages.lifetimes import ttls_of
 from trimaran.api.native.messages.pushed import FailedResponseOut, failed_response_of, webhook_id_of
-from trimaran.api.native.messages.tasks import add_tasks, task_of
+from trimaran.api.native.messages.tasks import add_tasks, tasks_of
 from trimaran.api.native.problems.interruptions import stopped_resources
 from trimaran.api.openapi.examples import AT, WEBHOOK_ID, Example
 from trimaran.api.openapi.route import Section
@@ -46,9 +47,10 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.common.task_marks import split_mark
 from trimaran.storage.block import messages_in
 from trimaran.storage.levels import PIPELINES_LEVEL
-from trimaran.storage.limits import KEY_BYTES_MAX
+from trimaran.storage.limits import AWAIT_MESSAGES_MAX, KEY_BYTES_MAX
 from trimaran.storage.operations.messages import (
     AwaitCompletion,
+    AwaitCompletions,
     Browse,
     CancelMessage,
     ChangeMessage,
@@ -57,6 +59,7 @@ from trimaran.storage.operations.messages import (
     GetHistory,
     GetMessage,
     HistoryWithTraceback,
+    MessageStatus,
     MessageWithTraceback,
 )
 from trimaran.storage.operations.push.queries import GetPushTarget
@@ -112,6 +115,15 @@ class CompletionOut(msgspec.Struct):
     task_checksum: Annotated[int, describe("For a job's result: the CRC-32 of its task's name.")] | UnsetType = UNSET
     fate: FinalStateOut | UnsetType = UNSET
     workflow: Annotated[str, describe("The workflow of this queue as which it has continued.")] | UnsetType = UNSET
+    task: Annotated[str, describe("With `with_tasks`: the task that it calls, or an empty string.")] | UnsetType = UNSET
+
+
+class CompletionsOut(msgspec.Struct):
+    """The states of the requested messages, in order. If their notes are large, the last messages are omitted."""
+
+    messages: Annotated[
+        list[CompletionOut | None], describe("null stands for an unknown message, or for another producer's result.")
+    ]
 
 
 class ReasonOut(msgspec.Struct):
@@ -131,6 +143,16 @@ class ReasonsOut(msgspec.Struct):
 
 
 _Key = Annotated[str, describe(minLength=1, maxLength=KEY_BYTES_MAX)]
+_SEVERAL = msgspec.Meta(min_length=1, max_length=AWAIT_MESSAGES_MAX)
+
+
+class AwaitIn(RequestBody):
+    """Several messages, given by either their ids or their keys. A key stands for the latest message that has it."""
+
+    message_ids: Annotated[list[Annotated[int, between(1, MESSAGE_ID_MAX)]], _SEVERAL] | UnsetType = UNSET
+    keys: Annotated[list[_Key], _SEVERAL] | UnsetType = UNSET
+    wait_ms: WaitMs = 0
+    with_tasks: Annotated[bool, describe("Name the task of each stored message, unless the bodies are large.")] = False
 
 
 @action("GET /v1/queues/{queue}/messages", Right.READ, local=True)
@@ -241,10 +263,10 @@ async def get_message_history(call: Call, queue: str, message_id: int) -> Histor
         out.fate = final_state_out(redact(history.final_state, call.grant, with_text=with_text))
     if isinstance(history, HistoryWithTraceback) and call.grant.may(Right.READ, queue):
         out.traceback = history.traceback
-    if history.here:
-        out.task = await task_of(call, queue, queue, message_id) or UNSET
-    elif (final := history.final_state) is not None and final.queue:
-        out.task = await task_of(call, queue, final.queue, final.message_id) or UNSET
+    final = history.final_state
+    place, id_there = (queue, message_id) if final is None else (final.queue, final.message_id)
+    if place:
+        out.task = (await tasks_of(call, queue, place, [id_there])).get(id_there) or UNSET
     out.webhook_id = await webhook_id_of(call.request, queue, message_id) or UNSET
     sources = [(event.who, event.message_id) for event in history.events if event.what == ARRIVED]
     out.failed_response = await failed_response_of(call.request, [(queue, message_id), *sources]) or UNSET
@@ -265,10 +287,34 @@ async def await_message(
     check_text(key, KEY_BYTES_MAX, "key", empty=True)
     operation = AwaitCompletion(queue, message_id or 0, key, wait_ms, call.grant.only_sender(queue))
     found = (await call.app[DRAIN].poll(operation, partial(call.submit, as_problem=_not_found(call, queue)))).outcome
+    return await _completion(call, queue, found)
+
+
+@action("POST /v1/queues/{queue}/await", Right.LOOK)
+async def await_messages(call: Call, queue: str, body: AwaitIn) -> CompletionsOut:
+    """Wait until the first of several messages is acked, dead-lettered or removed, and return their states."""
+    if bool(body.keys) == bool(body.message_ids):
+        raise invalid("$.message_ids", "exactly one of message_ids and keys is required", "Send one of them.")
+    for position, key in enumerate(body.keys or ()):
+        check_text(key, KEY_BYTES_MAX, f"$.keys[{position}]")
+    messages: list[int | str] = [*(body.message_ids or ()), *(body.keys or ())]
+    operation = AwaitCompletions(queue, messages, body.wait_ms, call.grant.only_sender(queue))
+    statuses = (await call.app[DRAIN].poll(operation, call.submit)).outcome.statuses
+    stored = [each.message_id for each in statuses if each and each.state and body.with_tasks]
+    tasks = await tasks_of(call, queue, queue, stored)
+    return CompletionsOut(
+        [each and await _completion(call, queue, each, tasks.get(each.message_id, UNSET)) for each in statuses]
+    )
+
+
+async def _completion(call: Call, queue: str, found: MessageStatus, task: str | UnsetType = UNSET) -> CompletionOut:
+    """Return the part of a message's state that the caller may see."""
     has_failed = bool(found.reason or (found.final_state and found.final_state.why))
     with_text = await _reads_failure(call, queue, found.message_id, has_failed)
     reason = found.reason if with_text else failure_type(found.reason)
-    out = CompletionOut(found.message_id, found.state or "gone", reason or UNSET, workflow=found.workflow or UNSET)
+    out = CompletionOut(
+        found.message_id, found.state or "gone", reason or UNSET, workflow=found.workflow or UNSET, task=task
+    )
     # A note may hold the message's result, so it is for its sender and for keys that can read the message.
     may_read = any(call.grant.may(right, queue) for right in (Right.SEND, Right.READ))
     if may_read and found.note is not None and not found.note.startswith(failed_responses.PREFIX):
@@ -366,6 +412,10 @@ ROUTES = Section.MESSAGES.routes(
     await_message.route,
     Example("/v1/queues/orders/await?key=order%207", response={"message_id": 1, "state": "leased", "note": "half way"}),
     Example("/v1/queues/orders/await?message_id=3&wait_ms=20000", response=_ACKED),
+    await_messages.route,
+    Example(
+        "/v1/queues/orders/await", {"message_ids": [3, 99], "wait_ms": 20000}, response={"messages": [_ACKED, None]}
+    ),
     get_message.route,
     Example("/v1/queues/orders/messages/1", response=_ORDER | {"webhook_id": WEBHOOK_ID}),
     change_message.route,

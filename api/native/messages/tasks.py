@@ -72,17 +72,17 @@ async def read_summaries(
     return found
 
 
-async def task_of(call: Call, source: str, queue: str, message_id: int) -> str:
-    """Return the task that a message calls, or "". The message was sent to `source`, and is now in `queue`.
+async def tasks_of(call: Call, source: str, queue: str, message_ids: list[int]) -> dict[int, str]:
+    """Return the task that each message calls, or "", by id. They were sent to `source`, and are now in `queue`.
 
-    A key that may only send to `source` gets the name too, so that a producer can tell its jobs apart. The query
-    therefore bypasses the check of rights.
+    A key that may only send to `source` gets the names too, so that a producer can tell its jobs apart. The query
+    therefore bypasses the check of rights. It omits the last messages if the bodies are large.
     """
-    if not (call.grant.may(Right.SEND, source) or call.grant.may(Right.READ, source)):
-        return ""
+    if not message_ids or not (call.grant.may(Right.SEND, source) or call.grant.may(Right.READ, source)):
+        return {}
     ask = call.router.read_local if call.is_local else call.router.submit
-    page = (await ask(SummarizeMessages(queue, [message_id]), timeout_ms=call.timeout_ms)).outcome
-    return page.tasks[0].name if isinstance(page, Browsed) and page.tasks else ""
+    page = (await ask(SummarizeMessages(queue, message_ids), timeout_ms=call.timeout_ms)).outcome
+    return {each.info.message_id: task.name for each, task in summaries_in(page)} if isinstance(page, Browsed) else {}
 
 
 async def add_tasks(

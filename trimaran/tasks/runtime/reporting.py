@@ -6,6 +6,7 @@ import re
 
 from trimaran.client.errors import DeadLetter
 from trimaran.client.messages import describe_error
+from trimaran.client.tracebacks import application_frames
 from trimaran.tasks.execution import Execution
 from trimaran.tasks.workflows.fallback.messages import CONTROL_TASK
 
@@ -44,7 +45,7 @@ def log_attempt(execution: Execution, duration_s: float) -> None:
         log.log(level, _LINE, *values, extra=fields)
         return
     is_deliberate = level < logging.ERROR or (isinstance(error, DeadLetter) and error.__cause__ is None)
-    trace = None if is_deliberate else error
+    trace = None if is_deliberate else (type(error), error, application_frames(error) or error.__traceback__)
     log.log(level, _LINE + " error=%s", *values, _quote(describe_error(error)), extra=fields, exc_info=trace)
 
 

@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from trimaran.client.errors import APIError, DeadLetter, RetryLater
+from trimaran.client.errors import NOT_UPGRADED, APIError, DeadLetter, RetryLater
 from trimaran.client.messages import AsyncMessage
 from trimaran.tasks.ownership import marked
 from trimaran.tasks.status import CONTINUED_NOTE
@@ -17,8 +17,6 @@ from trimaran.tasks.workflows.plan import Plan, StepInfo, label
 from trimaran.tasks.workflows.upload import name_step, post_part
 
 UPGRADE_WAIT_S = 30.0
-_NOT_UPGRADED = ("upgrade-not-finished", "http")
-"""The errors of a node of this release, and of one of the last release, which lacks the route."""
 
 
 async def plan_continuation(app: WorkflowApp, work: BoundTask[Any] | Workflow) -> Plan:
@@ -58,6 +56,6 @@ async def continue_as(
     try:
         await commit_when_possible(message, upload, on_wait)
     except APIError as rejection:
-        if rejection.error_type not in _NOT_UPGRADED:
+        if rejection.error_type not in NOT_UPGRADED:
             raise
         raise RetryLater(UPGRADE_WAIT_S, "returned work runs once the cluster's upgrade is finished") from None
