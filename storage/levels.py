@@ -184,6 +184,8 @@ PIPELINES_LEVEL = 14
 """Workflows have continuations, signals, a sender and counts by name (`storage.rules.workflows`)."""
 LISTED_LIFETIMES_LEVEL = 14
 """A query returns the lengths of messages' own times to live, and a send may have a routing key."""
+TYPE_GROUPS_LEVEL = 14
+"""A scan groups dead letters by the type of their reason (`storage.queries.redrive`)."""
 MANY_COMPLETIONS_LEVEL = 14
 """One query returns the states of several messages (`storage.queries.final_states`)."""
 

@@ -67,12 +67,15 @@ def state_of(segment: Segment) -> str:
     return "delayed" if segment.due_ms else "ready"
 
 
+def chunk_records_after(state: State, queue: Queue, after: int) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the keys and records of the chunks that may hold messages with ids above `after`, in order."""
+    found = find_chunk(state, queue, after + 1)
+    return state.scan(keys.chunk_prefix(queue.number), keys.u64(after + 1 if found is None else found[0]))
+
+
 def segments_after(state: State, queue: Queue, after: int) -> Iterator[tuple[int, Chunk, Segment]]:
     """Yield the segments that hold messages with ids above `after`, in order, each with its chunk."""
-    prefix = keys.chunk_prefix(queue.number)
-    found = find_chunk(state, queue, after + 1)
-    start = found[0] if found is not None else after + 1
-    for key, record in state.scan(prefix, keys.u64(start)):
+    for key, record in chunk_records_after(state, queue, after):
         chunk_id = keys.read_u64(key[5:])
         chunk = records.decode_chunk(record)
         for segment in chunk.segments:

@@ -31,6 +31,7 @@ from trimaran.api.openapi.examples import AT, Example
 from trimaran.api.openapi.route import Section
 from trimaran.storage.base.wording import counted
 from trimaran.storage.filters.filter import FilterScope
+from trimaran.storage.levels import TYPE_GROUPS_LEVEL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.bulk import Boundary
 from trimaran.storage.operations.messages import ExplainMessage
@@ -408,8 +409,9 @@ async def group_dead_letters(
 
     The largest group comes first.
     """
-    scan = GroupByTask if group_by == "task" else GroupDeadLetters
     level = call.router.level_for(queue)
+    by_type = group_by == "reason_type" and level >= TYPE_GROUPS_LEVEL
+    scan = GroupByTask if group_by == "task" else partial(GroupDeadLetters, by_type=by_type)
     groups: dict[tuple[str | UnsetType, str, str], DeadLetterGroup] = {}
     for _ in range(SCANS_MAX):
         found = await call.run(scan(queue, after))

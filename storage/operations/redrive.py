@@ -5,6 +5,7 @@ import re
 import msgspec
 
 from trimaran.storage.instants import Instant
+from trimaran.storage.levels import LEVEL_MIN, TYPE_GROUPS_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.traits import Scope, Traits, fixed_cost, leader_traits, management_traits
@@ -176,12 +177,18 @@ class GroupDeadLetters(Returns["DeadLetterGroups"], frozen=True, tag=50):
     queue: str
     after: int = 0
     """Only ids above this one."""
+    by_type: bool = False
+    """Whether reasons of one type share a group, which has the newest of them."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return TYPE_GROUPS_LEVEL if self.by_type else LEVEL_MIN
 
 
 class GroupByTask(Returns["DeadLetterGroups"], frozen=True, tag=168):
     """Group dead letters as `GroupDeadLetters` does, and also by the task name in each message's body.
 
-    The outcome is a `TaskGroups`.
+    The outcome is a `TaskGroups`. From `TYPE_GROUPS_LEVEL` on, reasons of one type share a group.
     """
 
     traits = Traits(Right.READ, Scope.QUEUE)
@@ -260,7 +267,7 @@ class DeadLetterGroup(msgspec.Struct, array_like=True, frozen=True):
 
 
 class DeadLetterGroups(msgspec.Struct, array_like=True, frozen=True, tag=50):
-    """Groups of dead letters."""
+    """Groups of dead letters. One group may come in several parts."""
 
     groups: list[DeadLetterGroup]
     upto: int

@@ -7,7 +7,9 @@ task's next step and then proposes it, so filters are matched once, on one repli
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
-from itertools import accumulate
+from itertools import accumulate, takewhile
+from math import inf
+from typing import NamedTuple
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
@@ -17,7 +19,7 @@ from trimaran.storage.filters.budget import READ_BYTES, Budget
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.filter import Filter, FilterScope
-from trimaran.storage.levels import read_level
+from trimaran.storage.levels import TYPE_GROUPS_LEVEL, read_level
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, REDRIVE_LOOK_BYTES_MAX, REDRIVE_LOOK_SEGMENTS_MAX
 from trimaran.storage.lookup import find_queue, read_messages, segments_after
 from trimaran.storage.operations.entry import Outcome
@@ -39,7 +41,8 @@ from trimaran.storage.operations.redrive import (
     task_of,
 )
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, REDRIVE_FILTER, REDRIVE_NOT_FOUND, Refused
-from trimaran.storage.queries.reason_types import reason_type
+from trimaran.storage.queries.reason_types import READ_CHARACTERS, exception_type, reason_type
+from trimaran.storage.queries.scan_cache import ScanCache
 from trimaran.storage.queries.task_counts import TaskCount, count_tasks
 from trimaran.storage.queries.task_names import task_name
 from trimaran.storage.records import Chunk, DeadLetterInfo, Queue, Redrive, RedriveFilter, Segment
@@ -53,8 +56,35 @@ BYTES_PER_SEGMENT = 2048
 """A scan may visit only a limited number of segments (runs of messages with the same state). A scan that groups by task
 also reads message bodies. Reading this many bytes of bodies counts as visiting one segment.
 """
+CHARACTERS_PER_SEGMENT = 128
+"""Masking the ids in this much of a reason counts as visiting one segment too."""
 RANGE_BYTES_MAX = 256 * 1024
+CACHED_GROUPS_MAX = 20
 _IdRange = tuple[int, Chunk, DeadLetterInfo | None, range]
+
+
+class _Counts(NamedTuple):
+    """The part of a `_Scan` that a preview needs."""
+
+    looked: int
+    held: int
+    skipped: int
+    destinations: Counter[str]
+    upto: int
+    complete: bool
+    latest_ms: int
+
+
+class _Groups(NamedTuple):
+    """The groups of one scan, by task, reason and source queue."""
+
+    groups: dict[tuple[str, str, str], DeadLetterGroup]
+    upto: int
+    complete: bool
+
+
+_PREVIEWS = ScanCache[_Counts]()
+_GROUPS = ScanCache[_Groups]()
 
 
 def answer(state: State, query: RedriveQuery, budget: Budget | None = None) -> Outcome:
@@ -187,6 +217,8 @@ class _Scan:
         self.looked = 0
         self.held = 0
         self.skipped = 0
+        self.latest_ms = 0
+        """The latest time since which a visited message could be moved."""
         self.complete = self._scan_segments(queue, until_id, choose)
         if self.complete:
             self.upto = max(after, until_id - 1)
@@ -203,7 +235,9 @@ class _Scan:
                 return False
             segments_left -= 1
             name = choose(segment)
-            is_later = self._as_of_ms is not None and _movable_since_ms(queue, chunk, segment) > self._as_of_ms
+            since_ms = _movable_since_ms(queue, chunk, segment)
+            self.latest_ms = max(self.latest_ms, since_ms)
+            is_later = self._as_of_ms is not None and since_ms > self._as_of_ms
             if (
                 is_later
                 or not (name or self._counts_skipped)
@@ -272,20 +306,33 @@ def _preview(state: State, queue: Queue, query: PreviewRedrive, budget: Budget) 
     selection = widened(query.selection, queue, find_queue(state, query.to) if query.to else None)
     choose = partial(destination, queue, to=query.to, patterns=query.patterns, selection=selection)
     is_selective = selection != "all"
-    scan = _Scan(
-        state,
-        queue,
-        query.after,
-        queue.next_id,
-        wanted,
-        choose,
-        ID_END,
-        budget,
-        counts_skipped=is_selective,
-        as_of_ms=query.as_of_ms,
+    question = query.filter, query.to, tuple(query.patterns), selection
+    as_of_ms = inf if query.as_of_ms is None else query.as_of_ms
+    parts = list(
+        takewhile(lambda part: part.latest_ms <= as_of_ms, _PREVIEWS.find(state, queue, query.after, question))
     )
-    found = scan.looked, scan.held, dict(sorted(scan.destinations.items())), scan.upto, scan.complete
-    return SelectiveRedrivePreview(*found, scan.skipped) if is_selective else RedrivePreview(*found)
+    if not parts:
+        scan = _Scan(
+            state,
+            queue,
+            query.after,
+            queue.next_id,
+            wanted,
+            choose,
+            ID_END,
+            budget,
+            counts_skipped=is_selective,
+            as_of_ms=query.as_of_ms,
+        )
+        parts = [
+            _Counts(scan.looked, scan.held, scan.skipped, scan.destinations, scan.upto, scan.complete, scan.latest_ms)
+        ]
+        if not (scan.complete or budget.is_spent) and query.filter == RedriveFilter() and scan.latest_ms <= as_of_ms:
+            _PREVIEWS.keep(state, queue, query.after, question, scan.upto, parts[0])
+    looked, held, skipped = map(sum, zip(*(part[:3] for part in parts), strict=True))
+    destinations = sum((part.destinations for part in parts), Counter[str]())
+    found = looked, held, dict(sorted(destinations.items())), parts[-1].upto, parts[-1].complete
+    return SelectiveRedrivePreview(*found, skipped) if is_selective else RedrivePreview(*found)
 
 
 # --- steps that the leader proposes -----------------------------------------------------------------------------------
@@ -360,7 +407,28 @@ def _next_undo(state: State, number: int, redrive: Redrive, messages_max: int, b
 
 
 def _group(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) -> DeadLetterGroups:
+    level = read_level(state)
+    by_type = level >= TYPE_GROUPS_LEVEL if isinstance(query, GroupByTask) else query.by_type
+    question = type(query), by_type, level
+    parts = list(_GROUPS.find(state, queue, query.after, question))
+    if not parts:
+        part, is_shortened = _scan_groups(state, queue, query, level if by_type else None)
+        if not (part.complete or is_shortened) and len(part.groups) <= CACHED_GROUPS_MAX:
+            _GROUPS.keep(state, queue, query.after, question, part.upto, part)
+        parts = [part]
+    found = [*part.groups.values() for part in parts], parts[-1].upto, parts[-1].complete
+    if isinstance(query, GroupByTask):
+        return TaskGroups(*found, [task for part in parts for task, _, _ in part.groups])
+    return DeadLetterGroups(*found)
+
+
+def _scan_groups(
+    state: State, queue: Queue, query: GroupDeadLetters | GroupByTask, level: int | None
+) -> tuple[_Groups, bool]:
+    """Group by reason, or by its type at a `level`. Also returns whether reading bodies has shortened the scan."""
     groups: dict[tuple[str, str, str], DeadLetterGroup] = {}
+    types: dict[str, str] = {}
+    is_shortened = False
     left = REDRIVE_LOOK_SEGMENTS_MAX
     after = query.after
     complete = True
@@ -376,14 +444,18 @@ def _group(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) ->
         if isinstance(query, GroupByTask):
             counts, has_read = count_tasks(state, chunk, ids[0] - chunk_id, len(ids))
             read_bytes = sum(message_sizes(chunk, ids[0] - chunk_id, len(ids))) if has_read else 0
-            left -= len(ids if has_read else counts) - 1 + read_bytes // BYTES_PER_SEGMENT
+            cost = len(ids if has_read else counts) - 1 + read_bytes // BYTES_PER_SEGMENT
+            is_shortened |= has_read and cost > 0
+            left -= cost
+        if level is not None and dead.reason not in types:
+            types[dead.reason] = reason_type(dead.reason, level)
+            cost = min(len(dead.reason), READ_CHARACTERS) // CHARACTERS_PER_SEGMENT
+            left -= cost if cost and not exception_type(dead.reason) else 0
         for task, count, first, last in counts:
             one = DeadLetterGroup(dead.reason, dead.queue, count, ids[first], ids[last], dead.at_ms, dead.at_ms)
-            key = (task, dead.reason, dead.queue)
+            key = (task, types.get(dead.reason, dead.reason), dead.queue)
             groups[key] = joined(groups[key], one) if key in groups else one
-    if isinstance(query, GroupByTask):
-        return TaskGroups(list(groups.values()), after, complete, [key[0] for key in groups])
-    return DeadLetterGroups(list(groups.values()), after, complete)
+    return _Groups(groups, after, complete), is_shortened
 
 
 def _id_ranges(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) -> Iterator[_IdRange]:

@@ -1423,6 +1423,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         yield from (redrive.GetRedrive(queue, 1), redrive.ListRedrives(queue), redrive.PreviewRedrive(queue))
         yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))
         yield from (search.ListWaiting(queue), search.BrowseByState(queue), search.BrowseByState(queue, "leased"))
+        yield redrive.GroupDeadLetters(queue, by_type=True)
         yield from (redrive.GroupByTask(queue), search.BrowseByState(queue, task=""))
         yield from (search.SummarizeMessages(queue, [1, 7]), search.CountRetries(queue))
         yield search.BrowseByState(queue, "delayed", task="", dead_only=False, is_retrying=True)

@@ -1,10 +1,12 @@
 """Scenarios for redriving dead letters and for undoing a redrive."""
 
+from typing import Any
 from unittest.mock import patch
 
 import msgspec
 import pytest
 
+from tests.costs import python_calls
 from tests.storage.harness import at_level
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
@@ -14,7 +16,14 @@ from trimaran.storage.machine import apply
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Operation, Outcome, Query, encode_entry, encode_item
-from trimaran.storage.operations.messages import Browse, GetHistory, MessageHistory, MessageInfo, MessageList
+from trimaran.storage.operations.messages import (
+    Browse,
+    CancelMessage,
+    GetHistory,
+    MessageHistory,
+    MessageInfo,
+    MessageList,
+)
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import (
@@ -22,6 +31,7 @@ from trimaran.storage.operations.redrive import (
     DeadLetterGroup,
     DeadLetterGroups,
     GetRedrive,
+    GroupByTask,
     GroupDeadLetters,
     ListRedrives,
     PreviewRedrive,
@@ -465,6 +475,48 @@ def test_dead_letters_are_grouped_by_reason_and_origin(shard: Shard) -> None:
             if page.complete:
                 break
     assert (list(groups.values()), pages) == (expected, 3)
+
+
+def test_dead_letters_that_were_scanned_before_are_cheap_and_never_outdated(shard: Shard) -> None:
+    def pages(query: GroupByTask | GroupDeadLetters | PreviewRedrive) -> list[Any]:
+        found: list[Any] = [shard.ask(query)]
+        while not found[-1].complete:
+            found.append(shard.ask(msgspec.structs.replace(query, after=found[-1].upto)))
+        return found
+
+    def counts(as_of_ms: int | None = None) -> list[int]:
+        queries = GroupByTask("dead"), GroupDeadLetters("dead", by_type=True)
+        grouped = [sum(group.count for page in pages(query) for group in page.groups) for query in queries]
+        return [
+            *grouped,
+            sum(page.destinations.get("q", 0) for page in pages(PreviewRedrive("dead", as_of_ms=as_of_ms))),
+        ]
+
+    for number in range(31):
+        shard.now_ms += 1
+        shard.fail("q", "a", why=f"no row {number}")
+    with patch.object(redrive, "REDRIVE_LOOK_SEGMENTS_MAX", 10):
+        assert counts(1_000_015) == [31, 31, 15]
+        assert counts() == [31, 31, 31]
+        assert python_calls(counts).count("decode_chunk") < 31
+        assert counts() == [31, 31, 31]
+        assert counts(1_000_025) == [31, 31, 25]
+        assert [group.reason for group in pages(GroupByTask("dead"))[0].groups] == [
+            "no row 9",
+            "no row 19",
+            "no row 29",
+        ]
+        assert len(pages(GroupDeadLetters("dead"))[0].groups) == 10
+        assert not pages(PreviewRedrive("dead", patterns=["other"]))[0].destinations
+        shard.do(CancelMessage("dead", 20))
+        assert counts() == [30, 30, 30]
+
+
+def test_dead_letters_with_long_reasons_shorten_a_scan_by_type(shard: Shard) -> None:
+    for number in range(8):
+        shard.fail("q", "a", why=f"{number} " * 400)
+    with patch.object(redrive, "REDRIVE_LOOK_SEGMENTS_MAX", 8):
+        assert [shard.ask(GroupDeadLetters("dead", by_type=by_type)).upto for by_type in (False, True)] == [8, 2]
 
 
 def test_redrive_scan_is_bounded_in_bytes_and_advances_past_a_large_message(shard: Shard) -> None:
