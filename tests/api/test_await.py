@@ -119,6 +119,40 @@ async def test_await_fails_immediately_if_it_cannot_wait(client: AsyncTestClient
             await client.request("GET", f"{JOBS}/await?{which}")
 
 
+async def test_await_of_several_waits_for_the_first_although_its_key_is_reused(client: AsyncTestClient) -> None:
+    jobs = client.queue("jobs")
+    for key in "ab":
+        await jobs.send("x", key=key)
+    params = {"keys": ["a", "none", "b"], "wait_ms": 20_000}
+    requested = asyncio.create_task(client.request("POST", f"{JOBS}/await", params))
+    await waiting(client)
+    await jobs.send("x", key="a")
+    await acked(client)
+    first, *others = (await requested)["messages"]
+    assert (first["message_id"], first["note"], others) == (1, "done", [None, {"message_id": 2, "state": "ready"}])
+
+
+async def test_await_of_several_has_limits(client: AsyncTestClient) -> None:
+    jobs = client.queue("jobs")
+    ids = await jobs.send_batch(["x"] * 6)
+    for message in await jobs.receive_batch(6):
+        await message.ack("é" * 32_768)
+    found = await client.request("POST", f"{JOBS}/await", {"message_ids": ids})
+    assert [each["message_id"] for each in found["messages"]] == ids[:4]
+    for params, cause in (
+        ({}, "exactly one"),
+        ({"message_ids": [1], "keys": ["k"]}, "exactly one"),
+        ({"message_ids": [1] * 101}, "100"),
+        ({"message_ids": [0]}, "message_ids"),
+        ({"keys": ["k", "é" * 101]}, r"keys\[1\]"),
+        ({"keys": ["k"], "wait_ms": 20_001}, "wait_ms"),
+    ):
+        with pytest.raises(APIError, match=cause):
+            await client.request("POST", f"{JOBS}/await", params)
+    with pytest.raises(NotFound):
+        await client.request("POST", "/v1/queues/none/await", {"message_ids": [1]})
+
+
 async def test_invalid_notes_and_unique_messages_are_rejected(client: AsyncTestClient) -> None:
     await client.queue("jobs").send("a")
     (message,) = await client.queue("jobs").receive_batch()

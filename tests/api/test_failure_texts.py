@@ -31,6 +31,8 @@ async def test_failure_text_is_shown_only_to_readers_and_the_sender(settings):
             shown = {name: str(await call(name, "GET", path)) for name in ROLES}
             assert all("ValueError" in text for text in shown.values()), path
             assert [name for name in ROLES if "Ann" in shown[name]] == ["ADMIN", "SENDER", "VIEWER"], path
+        several = {name: str(await call(name, "POST", "jobs/await", {"message_ids": [9, 1]})) for name in ROLES}
+        assert [name for name in ROLES if "Ann" in several[name]] == ["ADMIN", "SENDER", "VIEWER"]
         assert "Ann" not in str(await call("MONITOR", "GET", "jobs/messages/1/why"))
 
 

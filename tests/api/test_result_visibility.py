@@ -48,8 +48,10 @@ async def reply_to_all(node, queue=JOBS) -> None:
 
 
 async def read_note(node, key, message_id=1, queue=JOBS) -> str | int:
-    """Return the note, or the status of the refusal."""
+    """Return the note, or the status of the refusal. A request for several messages must reveal the same."""
     response = await ask(node, "GET", f"{queue}/await?message_id={message_id}", **key)
+    (listed,) = (await ask(node, "POST", f"{queue}/await", {"message_ids": [message_id]}, **key))["messages"]
+    assert (listed and listed["note"]) == (response["note"] if response.status == 200 else None)
     return response["note"] if response.status == 200 else response.status
 
 

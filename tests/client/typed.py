@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import assert_type
 
 from trimaran import AsyncClient, AsyncMessage, Client, Message, Outgoing
-from trimaran.tasks import PREVIOUS, App, AsyncJob, BoundTask, Job, Workflow
+from trimaran.tasks import PREVIOUS, App, AsyncJob, BoundTask, Job, TaskFailed, Workflow
 
 
 @dataclass
@@ -91,6 +91,8 @@ async def tasks() -> None:
     assert_type(await (await add.aenqueue(1, 2)).result(), int)
     assert_type(await render.ajob(7).result(), str)
     assert_type(app.enqueue_batch(add.bind(one, 2) for one in range(3)), list[Job[int]])
+    assert_type(app.results([add.enqueue(1, 2)]), list[int])
+    assert_type(app.results([add.enqueue(1, 2)], allow_failures=True), list[int | TaskFailed])
     app.chain(add.bind(1, 2), app.group([render, add.bind(PREVIOUS, 1)])).then(add.bind(1, 2))
     add.bind(PREVIOUS, "x")  # type: ignore[arg-type]
     add("x", 2)  # type: ignore[arg-type]

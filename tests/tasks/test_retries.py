@@ -1,11 +1,14 @@
 """Retry policies of tasks, and how they combine with the queue's `attempts_max`."""
 
 import asyncio
+import traceback
 from datetime import datetime, timedelta
 
 import pytest
 
+from trimaran.client.nodes import Nodes
 from trimaran.tasks import App, RetryPolicy, TaskFailed, current_task
+from trimaran.tasks.running import CURRENT
 from trimaran.testing import InMemoryCluster
 
 pytestmark = pytest.mark.slow
@@ -80,6 +83,31 @@ async def test_attempts_raise_the_limit_of_an_existing_queue_for_that_task_only(
         await queue.create(attempts_max=20)
         await app.create_queue(queue)
         assert app.attempt_limits["tasks"] == (20, 20), "an operator's later value applies to the other tasks"
+
+
+@pytest.mark.parametrize(("attempts", "reads_max"), [(1, 0), (None, 10)])
+async def test_attempt_limits_are_read_only_if_they_matter_and_by_several_failures_at_once(
+    monkeypatch, caplog, attempts, reads_max
+):
+    app = App(queues={"tasks": {"attempts_max": 1}})
+    together, reads, request = asyncio.Barrier(8), [], Nodes.request
+
+    @app.task(attempts=attempts)
+    async def fail():
+        await together.wait()
+        raise ValueError
+
+    def record(nodes, method, path, *arguments, **options):
+        if (method, path) == ("GET", "/v1/queues/tasks") and CURRENT.get(None):
+            reads.append(path)
+        return request(nodes, method, path, *arguments, **options)
+
+    monkeypatch.setattr(Nodes, "request", record)
+    async with InMemoryCluster(app):
+        await app.aresults(await app.aenqueue_batch([fail.bind()] * 16), 20, allow_failures=True)
+    assert len(reads) <= reads_max
+    logged = [traceback.extract_tb(each.exc_info[2]) for each in caplog.records if each.exc_info]
+    assert [[frame.name for frame in frames] for frames in logged] == [["fail"]] * 16
 
 
 async def test_attempts_that_the_queue_cannot_allow_are_reported(monkeypatch):
