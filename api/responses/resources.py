@@ -132,6 +132,11 @@ class CompletionOut(TypedDict):
     task_checksum: NotRequired[int]
     fate: NotRequired[FinalStateOut]
     workflow: NotRequired[str]
+    task: NotRequired[str]
+
+
+class CompletionsOut(TypedDict):
+    messages: list[CompletionOut | None]
 
 
 class EffectOut(TypedDict):

@@ -97,6 +97,7 @@ export interface components {
       task_checksum?: number;
       fate?: components["schemas"]["Fate"];
       workflow?: string;
+      task?: string;
     };
     Fate: {
       event: "acked" | "cancelled" | "dropped" | "expired" | "moved" | "purged" | "forgotten";
