@@ -302,9 +302,11 @@ async def await_messages(call: Call, queue: str, body: AwaitIn) -> CompletionsOu
     statuses = (await call.app[DRAIN].poll(operation, call.submit)).outcome.statuses
     stored = [each.message_id for each in statuses if each and each.state and body.with_tasks]
     tasks = await tasks_of(call, queue, queue, stored)
-    return CompletionsOut(
-        [each and await _completion(call, queue, each, tasks.get(each.message_id, UNSET)) for each in statuses]
-    )
+    found = [
+        None if each is None else await _completion(call, queue, each, tasks.get(each.message_id, UNSET))
+        for each in statuses
+    ]
+    return CompletionsOut(found)
 
 
 async def _completion(call: Call, queue: str, found: MessageStatus, task: str | UnsetType = UNSET) -> CompletionOut:
