@@ -17,6 +17,7 @@ from trimaran.storage.operations.topics import DeleteTopic
 
 STORES_NOTHING = {
     *(f"POST {route.path}" for route in ROUTES if route.path.endswith("/check")),
+    "POST /v1/queues/{queue}/await",
     "POST /v1/queues/{queue}/push/test",
     "POST /v1/shards/plan",
     "POST /v1/temporary-keys",
