@@ -9,8 +9,7 @@ from taskiq.formatters.proxy_formatter import ProxyFormatter
 
 from trimaran.adapters.taskiq_results import is_same
 from trimaran.client.values.annotations import signature_of
-from trimaran.client.values.built_ins import with_built_in_lists
-from trimaran.client.values.changes import has_zone_rules
+from trimaran.client.values.built_ins import has_zone_rules, with_built_in_lists
 from trimaran.client.values.hints import resolve
 from trimaran.client.values.records import fields_of, is_record
 

@@ -12,8 +12,7 @@ from taskiq import TaskiqResult
 from taskiq.compat import parse_obj_as
 from taskiq.depends.progress_tracker import TaskProgress
 
-from trimaran.client.values.built_ins import with_built_in_lists
-from trimaran.client.values.changes import has_zone_rules
+from trimaran.client.values.built_ins import has_zone_rules, with_built_in_lists
 
 _ANY: TypeAdapter[Any] = TypeAdapter(Any)
 

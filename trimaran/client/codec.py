@@ -10,8 +10,8 @@ import msgspec
 
 from trimaran.client.options import Options, encode_options
 from trimaran.client.values.built_ins import built_in, hides_items, with_built_in_lists
-from trimaran.client.values.bulk import has_only_json_values
-from trimaran.client.values.changes import Change, find_change, find_loss, is_identical
+from trimaran.client.values.bulk import has_only_json_values, is_identical
+from trimaran.client.values.changes import Change, find_change, find_loss
 from trimaran.client.values.hints import Hint, resolve_type
 from trimaran.client.values.readers import UnsupportedHint, decode_custom, read_plain
 from trimaran.client.values.records import is_typed_dict
@@ -126,7 +126,7 @@ def _write_checked(value: Any, value_type: Any) -> tuple[str, Change | None]:
 
 def _find_loss(value: Any, text: str) -> Change | None:
     # NaN and the infinities are written as null.
-    if len(text) > _READ_BACK_CHARS_MAX and has_only_json_values(value, may_have_nan="null" in text):
+    if len(text) > _READ_BACK_CHARS_MAX and has_only_json_values([value], may_have_nan="null" in text):
         return None
     return None if read_plain(text) == value else find_loss(value)
 

@@ -2,6 +2,7 @@
 
 from collections import OrderedDict
 from collections.abc import Callable
+from datetime import datetime, time
 from typing import Any
 
 _COPIES: list[tuple[type, Callable[[Any], Any]]] = [(str, str.__str__), (int, int.__int__), (float, float.__float__)]
@@ -19,6 +20,11 @@ def built_in(value: Any) -> Any:
             return copy(value)
     is_numpy_number = getattr(getattr(value, "dtype", None), "kind", None) in ("b", "i", "u", "f") and value.shape == ()
     return value.item() if is_numpy_number else value
+
+
+def has_zone_rules(moment: datetime | time) -> bool:
+    """Whether the time zone is more than a constant offset, which is all that JSON keeps of it."""
+    return moment.tzinfo is not None and moment.tzinfo.utcoffset(None) is None
 
 
 def is_plain_container(value: Any) -> bool:

@@ -7,27 +7,24 @@ Three differences are not changes:
 - A time zone with a constant offset, such as UTC, that arrives as that offset.
 """
 
-import marshal
 import math
 from collections import OrderedDict
-from collections.abc import Callable, Container, Hashable, Iterable, Mapping, Sequence, Set
-from datetime import date, datetime, time
+from collections.abc import Callable, Container, Hashable, Iterable, Mapping, Set
+from datetime import datetime, time
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
-from uuid import UUID
 
 from msgspec import Raw
 from msgspec import inspect as types
 
-from trimaran.client.values.built_ins import built_in, hides_items, is_plain_container
-from trimaran.client.values.bulk import field_rows
+from trimaran.client.values.built_ins import built_in, has_zone_rules, hides_items, is_plain_container
+from trimaran.client.values.bulk import SIMPLE, is_identical
 from trimaran.client.values.hints import resolve_type
 from trimaran.client.values.readers import StandIn
 from trimaran.client.values.records import (
     extra_attributes,
-    field_names,
     field_of_key,
     fields_of,
     is_model,
@@ -40,9 +37,6 @@ _COLLECTIONS = _SEQUENCES + _SETS
 MAPPINGS = (dict, frozendict)
 _BINARY = (bytes, bytearray, memoryview)
 _TIMES = (datetime, time)
-_COMPARABLE = frozenset({str, int, float, bool, type(None), bytes, date, UUID})
-"""Two equal values of one of these types are the same in every respect."""
-_BULK_RECORDS_MIN = 8
 EXACT = frozenset({str, int, bool, type(None)})
 """The types whose values JSON always preserves."""
 
@@ -61,56 +55,6 @@ class Change(NamedTuple):
     def __str__(self) -> str:
         """Describe the change. The text omits the value, which may be a secret."""
         return f"the {type(self.sent).__name__}{self.path and ' at '}{self.path} would {self.effect}: {self.remedy}"
-
-
-def has_zone_rules(moment: datetime | time) -> bool:
-    """Whether the time zone is more than a constant offset, which is all that JSON keeps of it."""
-    return moment.tzinfo is not None and moment.tzinfo.utcoffset(None) is None
-
-
-def is_identical(sent: Any, received: Any) -> bool:
-    """A quick test for common values. If it returns False, `find_change` decides."""
-    if type(sent) is not type(received):
-        return False
-    kind: Any = type(sent)
-    if kind in _COMPARABLE:
-        return bool(sent == received)
-    if kind is datetime:
-        return sent == received and not sent.fold and not has_zone_rules(sent)
-    if kind is dict or kind in _SEQUENCES:
-        if _has_only_built_ins(sent):
-            return bool(sent == received)
-        if kind is dict:
-            return is_identical([*sent, *sent.values()], [*received, *received.values()])
-        if len(sent) != len(received):
-            return False
-        return _are_identical_records(sent, received) or all(map(is_identical, sent, received, strict=False))
-    if (names := field_names(kind)) is None:
-        return False
-    if hasattr(sent, "__dict__") and len(vars(sent)) == len(names):
-        return is_identical(vars(sent), vars(received))
-    return not extra_attributes(sent, received) and is_identical(
-        [getattr(sent, name, ...) for name in names], [getattr(received, name, ...) for name in names]
-    )
-
-
-def _are_identical_records(sent: Sequence[Any], received: Sequence[Any]) -> bool:
-    """Compare many records of one class at once. Returns False for anything else."""
-    if len(sent) < _BULK_RECORDS_MIN or (rows := field_rows([*sent, *received])) is None:
-        return False
-    if hasattr(sent[0], "__dict__") and set(map(len, map(vars, sent))) != {len(rows[0])}:
-        return False
-    sent_rows = rows[: len(sent)]
-    return _has_only_built_ins(sent_rows) and sent_rows == rows[len(sent) :]
-
-
-def _has_only_built_ins(value: Any) -> bool:
-    """Whether no part of the value has a class of its own. `marshal` tests that far faster than a loop in Python."""
-    try:
-        marshal.dumps(value, 4)  # Later versions accept a `frozendict`, which equals a `dict`.
-    except ValueError:
-        return False
-    return True
 
 
 def find_loss(value: Any, path: str = "", *, is_in_record: bool = False) -> Change | None:
@@ -178,7 +122,8 @@ def find_change(
         is_convertible = type(built_in(sent)) is type(received) or (
             type(received) in (list, dict) and isinstance(sent, type(received)) and is_plain_container(sent)
         )
-    pairs: list[tuple[str, Any, Any, Any]]
+    pairs: Iterable[tuple[Any, Any, Any]]
+    step = "{}[{!r}]"
     if is_record(type(received)):
         if type(sent) is not type(received):
             return _change(path, sent, received)
@@ -187,7 +132,8 @@ def find_change(
         fields = fields_of(received)
         kind: Any = type(received)
         declared = _model_type(kind) if is_model(kind) else declared
-        pairs = [(f".{name}", name, value, fields.get(name)) for name, value in fields_of(sent).items()]
+        pairs = [(name, value, fields.get(name)) for name, value in fields_of(sent).items()]
+        step = "{}.{}"
     elif isinstance(received, MAPPINGS):
         if is_convertible and is_record(type(sent)):
             return find_loss(sent, path)
@@ -195,13 +141,15 @@ def find_change(
             return _change(path, sent, received)
         if isinstance(sent, OrderedDict) and check_untyped is None and _is_reordered(sent, received):
             return Change(path, sent, "lose its order", "convert it to a dict")
-        pairs = []
         same_keys = {key: key for key in received} if sent.keys() == received.keys() else None
-        for key, received_key in zip(sent, map(same_keys.get, sent) if same_keys else received, strict=True):
-            key_type = getattr(declared, "key_type", None)
+        keys = list(map(same_keys.get, sent) if same_keys else received)
+        key_type = getattr(declared, "key_type", None)
+        for key, received_key in zip(sent, keys, strict=True):
+            if _is_same_simple(key, received_key):
+                continue
             if key_change := find_change(key, received_key, key_type, f"{path} (a key)", check_untyped, kept):
                 return key_change
-            pairs.append((f"[{key!r}]", key, sent[key], received[received_key]))
+        pairs = ((key, sent[key], received[received_key]) for key, received_key in zip(sent, keys, strict=True))
     elif isinstance(received, _COLLECTIONS):
         if not is_convertible or not isinstance(sent, _COLLECTIONS):
             return _change(path, sent, received)
@@ -209,13 +157,20 @@ def find_change(
             return None if _is_same_set(sent, received, declared, kept) else _change(path, sent, received)
         if len(sent) != len(received):
             return _change(path, sent, received)
-        pairs = [(f"[{index}]", index, *pair) for index, pair in enumerate(zip(sent, received, strict=True))]
+        pairs = zip(range(len(sent)), sent, received, strict=True)
     else:
         return None if is_convertible and _is_same_scalar(sent, received) else _change(path, sent, received)
-    for step, key, sent_part, received_part in pairs:
-        if found := find_change(sent_part, received_part, _child(declared, key), path + step, check_untyped, kept):
+    for key, sent_part, received_part in pairs:
+        if _is_same_simple(sent_part, received_part):
+            continue
+        place = step.format(path, key)
+        if found := find_change(sent_part, received_part, _child(declared, key), place, check_untyped, kept):
             return found
     return None
+
+
+def _is_same_simple(sent: Any, received: Any) -> bool:
+    return type(sent) in SIMPLE and is_identical(sent, received)
 
 
 def _find_change_of_conversion(

@@ -13,6 +13,7 @@ def is_model(kind: Any) -> bool:
     return isinstance(kind, type) and hasattr(kind, "model_validate_json")
 
 
+@lru_cache(maxsize=1024)
 def is_record(kind: Any) -> bool:
     """Whether `kind` is a class with fields."""
     return field_names(kind) is not None or is_model(kind)
@@ -71,6 +72,12 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
         return tuple(kind.__struct_fields__)
     fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else getattr(kind, "__attrs_attrs__", None)
     return None if fields is None else tuple(field.name for field in fields)
+
+
+@lru_cache(maxsize=1024)
+def attribute_names(kind: Any) -> tuple[str, ...] | None:
+    """Return the attributes that hold the values of a record's fields, and None for any other class."""
+    return (*kind.model_fields, "__pydantic_extra__") if is_model(kind) else field_names(kind)
 
 
 def create_record(kind: Any, values: Mapping[str, Any]) -> Any:

@@ -9,7 +9,8 @@ from typing import Any
 import msgspec
 
 from trimaran.client.errors import TaskFailed
-from trimaran.client.values.changes import EXACT, Change, find_change, is_identical
+from trimaran.client.values.bulk import is_identical
+from trimaran.client.values.changes import EXACT, Change, find_change
 from trimaran.client.values.hints import Hint
 from trimaran.client.values.readers import UnsupportedHint, read_plain
 from trimaran.client.values.records import is_record
@@ -104,8 +105,8 @@ class ValueCodec:
         except ValueError as mismatch:
             return self._encode_with_shape(value, mismatch)
         shape = None
-        change = None if is_identical(value, received) else self._change(value, received)
-        if change and (details := details_of(value)):
+        change = self._change(value, received)
+        if change and details_of(change.sent) and (details := details_of(value)):
             shape = [_DETAILS, details, None]
             received = with_details(received, details)
             change = self._change(value, received)
@@ -124,11 +125,15 @@ class ValueCodec:
         plain, shape = describe(value, self._classes())
         if mismatch is not None and shape == PLAIN and self._is_strict:
             raise TypeError(f"it does not match the type hint: {mismatch}")
-        if details := details_of(value):
-            shape = [_DETAILS, details, shape]
         text = write_json(plain)
         try:
-            change = find_change(value, self.decode(text, shape), None)
+            received = self.decode(text, shape)
+            if is_identical(value, received):
+                return text, shape
+            if details := details_of(value):
+                shape = [_DETAILS, details, shape]
+                received = self.decode(text, shape)
+            change = None if is_identical(value, received) else find_change(value, received, None)
         except ValueError as error:
             raise TypeError(f"it cannot be decoded again: {error}") from error
         if change is not None:
@@ -136,6 +141,8 @@ class ValueCodec:
         return text, shape
 
     def _change(self, value: Any, received: Any) -> Change | None:
+        if is_identical(value, received):
+            return None
         return find_change(value, received, self._hint.declared, kept=self._enums)
 
     @cached_property

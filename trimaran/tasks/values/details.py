@@ -13,7 +13,9 @@ from datetime import datetime, time
 from typing import Any
 from zoneinfo import ZoneInfo
 
-from trimaran.client.values.changes import EXACT, MAPPINGS, has_zone_rules
+from trimaran.client.values.built_ins import has_zone_rules
+from trimaran.client.values.bulk import SIMPLE, has_only_built_ins
+from trimaran.client.values.changes import MAPPINGS
 from trimaran.client.values.records import fields_of, is_model, is_record, set_field
 from trimaran.tasks.values.shapes import UnknownShape
 
@@ -24,7 +26,7 @@ _FACTORIES: dict[str, type] = {kind.__name__: kind for kind in (bool, int, float
 
 def details_of(value: Any) -> Details | None:
     """Return the details of a value, or None if it has none."""
-    if type(value) in EXACT:
+    if type(value) in SIMPLE or (type(value) in (dict, list, tuple) and has_only_built_ins(value)):
         return None
     own = _own_details(value)
     parts = {step: details for step, part in parts_of(value) if (details := details_of(part))}

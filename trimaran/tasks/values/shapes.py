@@ -19,7 +19,8 @@ task's type hints mention and their subclasses, so a message cannot make a worke
 
 import dataclasses
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import cycle
@@ -31,8 +32,10 @@ import msgspec
 from trimaran.client.codec import from_json
 from trimaran.client.errors import TaskFailed
 from trimaran.client.values.built_ins import SCALARS, built_in
-from trimaran.client.values.changes import MAPPINGS
+from trimaran.client.values.bulk import ITEMS_MIN, has_only_built_ins
+from trimaran.client.values.changes import EXACT, MAPPINGS
 from trimaran.client.values.hints import resolve_type
+from trimaran.client.values.readers import read_plain
 from trimaran.client.values.records import create_record, fields_of, is_model, is_named_tuple, is_record, set_field
 from trimaran.client.values.writer import write_json
 
@@ -43,7 +46,9 @@ ANY_CLASS = "*"
 _SCALARS: dict[str, type] = {
     kind.__name__.lower(): kind for kind in (bytes, bytearray, datetime, date, time, timedelta, UUID, Decimal)
 }
+_SCALAR_NAMES = {kind: name for name, kind in _SCALARS.items()}
 _COLLECTIONS: dict[str, type] = {kind.__name__: kind for kind in (list, tuple, set, frozenset)}
+_PLAIN_DICTIONARY = ["dict", [PLAIN], [PLAIN]]
 _NOT_FINITE = ("nan", "inf", "-inf")
 
 
@@ -54,30 +59,32 @@ class UnknownShape(ValueError):
 def describe(value: Any, classes: Mapping[str, type]) -> tuple[Any, Shape]:
     """Return a value as plain JSON, and its shape. Raises `TypeError` if no shape can describe it."""
     kind = type(value)
+    if kind in EXACT:
+        return value, PLAIN
+    if kind is float:
+        return (value, PLAIN) if math.isfinite(value) else (None, repr(value))
     if classes.get(kind.__qualname__) is kind:
         return _describe_instance(value, classes)
-    value = built_in(value)
-    if isinstance(value, float) and not math.isfinite(value):
-        return None, repr(value)
-    if value is None or type(value) in SCALARS:
-        return value, PLAIN
-    for name, scalar in _SCALARS.items():
-        if isinstance(value, scalar):
-            return msgspec.to_builtins(value), name
-    if kind is TaskFailed:
-        return [value.task, value.reason], "failure"
+    if kind in _SCALAR_NAMES:
+        return msgspec.to_builtins(value), _SCALAR_NAMES[kind]
     if isinstance(value, MAPPINGS):
-        keys, key_shapes = _pack([_describe_key(key, classes) for key in value])
-        items, shapes = _pack([describe(item, classes) for item in value.values()])
+        keys, key_shapes = _describe_keys(value, classes)
+        items, shapes = _describe_all(value.values(), classes)
         if len(set(keys)) < len(keys):
             raise TypeError('two keys of a dictionary, such as 1 and "1", are the same in JSON')
         shape = ["dict" if isinstance(value, dict) else "frozendict", key_shapes, shapes]
-        return dict(zip(keys, items, strict=True)), PLAIN if shape == ["dict", [PLAIN], [PLAIN]] else shape
+        return dict(zip(keys, items, strict=True)), PLAIN if shape == _PLAIN_DICTIONARY else shape
     for name, collection in _COLLECTIONS.items():
         if isinstance(value, collection):
-            members: Iterable[Any] = value  # type: ignore[assignment]
-            items, shapes = _pack([describe(item, classes) for item in members])
+            items, shapes = _describe_all(value, classes)  # type: ignore[arg-type]
             return items, PLAIN if name == "list" and shapes == [PLAIN] else [name, shapes]
+    if type(scalar := built_in(value)) in SCALARS:
+        return describe(scalar, classes)
+    for name, base in _SCALARS.items():
+        if isinstance(value, base):
+            return msgspec.to_builtins(value), name
+    if kind is TaskFailed:
+        return [value.task, value.reason], "failure"
     remedy = "name it in the type hint, and import it at runtime" if is_record(kind) else "convert it to a JSON value"
     raise TypeError(f"a worker cannot restore the class {kind.__qualname__}: {remedy}")
 
@@ -96,7 +103,9 @@ def restore(value: Any, shape: Shape, classes: Mapping[str, type]) -> Any:
         case ["frozendict", key_shapes, shapes]:
             return frozendict(restore(value, ["dict", key_shapes, shapes], classes))
         case ["dict", key_shapes, shapes]:
-            keys = [_restore_key(key, each, classes) for key, each in zip(value, cycle(key_shapes))]
+            keys = value
+            if key_shapes != [PLAIN]:
+                keys = [_restore_key(key, each, classes) for key, each in zip(value, cycle(key_shapes))]
             return dict(zip(keys, _restore_all(value.values(), shapes, classes), strict=True))
         case [str(name), shapes] if name in _COLLECTIONS:
             return _COLLECTIONS[name](_restore_all(value, shapes, classes))
@@ -122,7 +131,7 @@ def _describe_instance(value: Any, classes: Mapping[str, type]) -> tuple[Any, Sh
         return msgspec.json.decode(write_json(value)), ["class", kind.__qualname__]
     fields = value._asdict() if is_named_tuple(kind) else fields_of(value)
     fields = {name: field for name, field in fields.items() if field is not msgspec.UNSET}
-    items, shapes = _pack([describe(item, classes) for item in fields.values()])
+    items, shapes = _describe_all(fields.values(), classes)
     return dict(zip(fields, items, strict=True)), ["dataclass" if is_dataclass else "record", kind.__qualname__, shapes]
 
 
@@ -134,10 +143,21 @@ def _record(kind: type, values: dict[str, Any]) -> Any:
     return record
 
 
-def _describe_key(key: Any, classes: Mapping[str, type]) -> tuple[str, Shape]:
-    """Describe a dictionary key. One that is not text is written as JSON text, with the shape `["key", SHAPE]`."""
-    value, shape = describe(key, classes)
-    return (value, shape) if isinstance(value, str) else (write_json(value), ["key", shape])
+def _describe_keys(keys: Collection[Any], classes: Mapping[str, type]) -> tuple[list[str], list[Shape]]:
+    """Describe a dictionary's keys. One that is not text is written as JSON text, with the shape `["key", SHAPE]`."""
+    if set(map(type, keys)) <= {str}:
+        return list(keys), [PLAIN]
+    pairs = [describe(key, classes) for key in keys]
+    return _pack([(key, shape) if isinstance(key, str) else (write_json(key), ["key", shape]) for key, shape in pairs])
+
+
+def _describe_all(values: Iterable[Any], classes: Mapping[str, type]) -> tuple[list[Any], list[Shape]]:
+    items = list(values)
+    if len(items) >= ITEMS_MIN and has_only_built_ins(items):
+        with suppress(TypeError, ValueError):
+            if read_plain(write_json(items)) == items:
+                return items, [PLAIN]
+    return _pack([describe(item, classes) for item in items])
 
 
 def _restore_key(key: str, shape: Shape, classes: Mapping[str, type]) -> Any:
@@ -148,9 +168,11 @@ def _restore_key(key: str, shape: Shape, classes: Mapping[str, type]) -> Any:
 
 def _pack(described: list[tuple[Any, Shape]]) -> tuple[list[Any], list[Shape]]:
     """Separate values from their shapes, and shorten the shapes if they are all equal."""
-    shapes = [shape for _, shape in described] or [PLAIN]
-    return [value for value, _ in described], shapes[:1] if shapes.count(shapes[0]) == len(shapes) else shapes
+    values, shapes = map(list, zip(*described, strict=True)) if described else ([], [PLAIN])
+    return values, shapes[:1] if shapes.count(shapes[0]) == len(shapes) else shapes
 
 
 def _restore_all(values: Iterable[Any], shapes: list[Shape], classes: Mapping[str, type]) -> list[Any]:
+    if shapes == [PLAIN]:
+        return list(values)
     return [restore(value, shape, classes) for value, shape in zip(values, cycle(shapes))]
