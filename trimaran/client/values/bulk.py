@@ -28,7 +28,10 @@ _TIMES = (datetime, time)
 
 
 def is_identical(sent: Any, received: Any) -> bool:
-    """Whether a decoded value certainly has the types and the content of the value that was encoded."""
+    """Whether a decoded value is certainly the value that was encoded.
+
+    It may overlook a conversion to an equal value, such as 1 to 1.0, which only a type hint causes.
+    """
     kind: Any = type(sent)
     if kind is not type(received):
         return False
@@ -61,7 +64,8 @@ def _are_identical(sent: Sequence[Any], received: Sequence[Any]) -> bool:
     """Compare two sequences. All items of one class are compared together, a field or a level at a time."""
     if len(sent) != len(received):
         return False
-    if len(sent) < ITEMS_MIN or len(sent) < ITEMS_MIN * len(distinct := set(kinds := list(map(type, sent)))):
+    kinds = list(map(type, sent)) if len(sent) >= ITEMS_MIN else []
+    if not kinds or len(kinds) < ITEMS_MIN * len(distinct := set(kinds)):
         return all(map(is_identical, sent, received, strict=True))
     if kinds != list(map(type, received)):
         return False

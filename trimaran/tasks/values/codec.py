@@ -16,7 +16,7 @@ from trimaran.client.values.readers import UnsupportedHint, read_plain
 from trimaran.client.values.records import is_record
 from trimaran.client.values.writer import encode_custom, write_json
 from trimaran.tasks.values.details import details_of, with_details
-from trimaran.tasks.values.shapes import ANY_CLASS, PLAIN, Shape, describe, restore
+from trimaran.tasks.values.shapes import ANY_CLASS, PLAIN, Shape, describe, may_convert, restore
 
 _DETAILS = "details"
 
@@ -126,14 +126,15 @@ class ValueCodec:
         if mismatch is not None and shape == PLAIN and self._is_strict:
             raise TypeError(f"it does not match the type hint: {mismatch}")
         text = write_json(plain)
+        is_exact = not may_convert(shape)
         try:
             received = self.decode(text, shape)
-            if is_identical(value, received):
+            if is_exact and is_identical(value, received):
                 return text, shape
             if details := details_of(value):
                 shape = [_DETAILS, details, shape]
                 received = self.decode(text, shape)
-            change = None if is_identical(value, received) else find_change(value, received, None)
+            change = None if is_exact and is_identical(value, received) else find_change(value, received, None)
         except ValueError as error:
             raise TypeError(f"it cannot be decoded again: {error}") from error
         if change is not None:

@@ -122,6 +122,11 @@ def restore(value: Any, shape: Shape, classes: Mapping[str, type]) -> Any:
     raise UnknownShape(f"the type {shape!r:.100} is not known to this release of the task")
 
 
+def may_convert(shape: Shape) -> bool:
+    """Whether a shape has a class that decodes its own fields, and so may turn 1 into 1.0."""
+    return '["class",' in write_json(shape)
+
+
 def _describe_instance(value: Any, classes: Mapping[str, type]) -> tuple[Any, Shape]:
     kind = type(value)
     if is_model(kind):
@@ -152,11 +157,14 @@ def _describe_keys(keys: Collection[Any], classes: Mapping[str, type]) -> tuple[
 
 
 def _describe_all(values: Iterable[Any], classes: Mapping[str, type]) -> tuple[list[Any], list[Shape]]:
+    """Describe the items of a collection. Many plain values, or many tuples of them, are recognized at once."""
     items = list(values)
     if len(items) >= ITEMS_MIN and has_only_built_ins(items):
+        are_tuples = set(map(type, items)) == {tuple}
+        plain = list(map(list, items)) if are_tuples else items
         with suppress(TypeError, ValueError):
-            if read_plain(write_json(items)) == items:
-                return items, [PLAIN]
+            if read_plain(write_json(plain)) == plain:
+                return plain, [["tuple", [PLAIN]] if are_tuples else PLAIN]
     return _pack([describe(item, classes) for item in items])
 
 
