@@ -43,17 +43,28 @@ function exactInteger(_key: string, value: unknown, { source = "" }: { source?: 
 function isPlain(value: unknown, depth: number): boolean {
   if (typeof value === "string" || typeof value === "boolean" || value === null) return true;
   if (typeof value === "number") return Math.abs(value) <= Number.MAX_SAFE_INTEGER;
-  if (typeof value !== "object" || depth > PLAIN_DEPTH_MAX || "toJSON" in value) return false;
+  if (typeof value !== "object" || depth > PLAIN_DEPTH_MAX) return false;
+  if ("toJSON" in value) return isPlainDate(value);
   if (Array.isArray(value)) {
     for (const item of value) if (!isPlain(item, depth + 1)) return false;
     return true;
   }
-  if (Object.getPrototypeOf(value) !== Object.prototype) return false;
+  if (Object.getPrototypeOf(value) !== Object.prototype && !isPlainInstance(value)) return false;
   for (const name in value) {
     const member = (value as Record<string, unknown>)[name];
     if (member !== undefined && !isPlain(member, depth + 1)) return false;
   }
   return true;
+}
+
+function isPlainDate(value: object): boolean {
+  if (!types.isDate(value) || Object.getPrototypeOf(value) !== Date.prototype) return false;
+  return Object.getOwnPropertyNames(value).length === 0 && !Number.isNaN(value.getTime());
+}
+
+/** Whether an object keeps its content in properties. The result of `JSON.rawJSON` does too, and is written as it is. */
+function isPlainInstance(value: object): boolean {
+  return !(Symbol.toStringTag in value) && !types.isBoxedPrimitive(value) && !opaqueKind(value);
 }
 
 /** Return a replacer for one call of `JSON.stringify`, which has applied any `toJSON` before it calls the replacer. */

@@ -16,27 +16,41 @@ const REASON_BYTES_MAX = 1000;
 const TRACEBACK = { errorsMax: 8, bytesEach: 2000 };
 /** The longest delay that the cluster accepts: ten years. */
 const DELAY_MS_MAX = 10 * 366 * 24 * 3_600_000;
+/** The size up to which acks share a request. A node accepts 128 KiB. */
+const BATCH_BYTES_MAX = 120 * 1024;
+
+interface Batch {
+  receipts: string[];
+  notes: Map<string, string>;
+  bytes: number;
+  result: Promise<Result<ResultsOut>>;
+}
 
 export class Settler {
-  #batch: { receipts: string[]; result: Promise<Result<ResultsOut>> } | undefined;
+  #batch: Batch | undefined;
 
   constructor(
     private readonly queue: string,
     private readonly post: Post,
   ) {}
 
-  /** Ack a message. Plain acks from one turn of the event loop share a request. Rejects with `LeaseLost`. */
-  async ack(receipt: string, note: string | undefined): Promise<void> {
-    let position = 0;
-    let result: Promise<Result<ResultsOut>>;
-    if (note === undefined) {
-      const batch = this.#batch && this.#batch.receipts.length < RECEIPTS_MAX ? this.#batch : this.#startBatch();
-      position = batch.receipts.push(receipt) - 1;
-      result = batch.result;
-    } else {
-      result = this.post({ route: "/ack", body: { receipts: [receipt], notes: { [receipt]: note } } });
+  /** Ack a message. Acks from one turn of the event loop share a request. Rejects with `LeaseLost`. */
+  async ack(receipt: string, note: string | undefined, isAlone = false): Promise<void> {
+    const bytes = receipt.length + 3 + (note === undefined ? 0 : Buffer.byteLength(JSON.stringify([receipt, note])));
+    const batch = isAlone ? this.#newBatch() : this.#batchFor(bytes);
+    const position = batch.receipts.push(receipt) - 1;
+    batch.bytes += bytes;
+    if (note !== undefined) batch.notes.set(receipt, note);
+    let result;
+    try {
+      result = await batch.result;
+    } catch (error) {
+      // A node or a proxy may have refused the note of another message, or the size of all notes.
+      if (error instanceof APIError && batch.notes.size && batch.receipts.length > 1)
+        return this.ack(receipt, note, true);
+      throw error;
     }
-    const { document, isRepeat } = await result;
+    const { document, isRepeat } = result;
     // If this ack was retried, a rejected receipt is not an error. An earlier attempt, whose response was lost, may
     // already have acked the message.
     if (document.results[position]?.status !== "acked" && !isRepeat) throw lostBeforeAck();
@@ -99,13 +113,22 @@ export class Settler {
     if (receipts.length) await this.post({ route: "/nack", body, ...options });
   }
 
-  #startBatch() {
+  /** Return the open batch if it has room, and otherwise open a new one. */
+  #batchFor(bytes: number): Batch {
+    const open = this.#batch;
+    const hasRoom = open && open.receipts.length < RECEIPTS_MAX && open.bytes + bytes <= BATCH_BYTES_MAX;
+    return hasRoom ? open : (this.#batch = this.#newBatch());
+  }
+
+  #newBatch(): Batch {
     const receipts: string[] = [];
+    const notes = new Map<string, string>();
     const result = setImmediate().then(() => {
       if (this.#batch?.receipts === receipts) this.#batch = undefined;
-      return this.post<ResultsOut>({ route: "/ack", body: { receipts } });
+      const body = { receipts, notes: notes.size ? Object.fromEntries(notes) : undefined };
+      return this.post<ResultsOut>({ route: "/ack", body });
     });
-    return (this.#batch = { receipts, result });
+    return { receipts, notes, bytes: 0, result };
   }
 }
 

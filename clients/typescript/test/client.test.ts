@@ -224,6 +224,51 @@ test("a reply has up to 64 KiB, and a result that cannot be stored does not repe
   assert.deepEqual([reported.length, await bodies()], [3, []]);
 });
 
+for (const [kind, size, refused, batches] of [
+  ["share a request", 1, undefined, ["abc"]],
+  ["stay within the size limit of a request", 50_000, undefined, ["ab", "c"]],
+  ["are repeated singly if one is refused", 1, "b", ["a", "abc", "b", "c"]],
+] as const) {
+  test(`acks with results ${kind}`, async (context) => {
+    const messages = [..."abc"].map((body, message_id) => ({
+      message_id,
+      receipt: body,
+      attempt: 1,
+      body,
+      attributes: {},
+    }));
+    const polls: [number, unknown][] = [[200, { messages }]];
+    const bodies = (path: string) =>
+      requests
+        .filter((request) => request.path === path)
+        .map(({ body }) => JSON.parse(body) as { receipts: string[]; notes: Record<string, string> });
+    const { urls, requests } = await imitate(context, (path): [number, unknown] | undefined => {
+      if (path === "q") return [200, { settings: { lease_ms: 3_600_000 } }];
+      if (path === "receive") return polls.shift();
+      const { receipts } = bodies(path).at(-1)!;
+      if (path === "ack" && refused && receipts.includes(refused)) return [403, ""];
+      return [200, { results: receipts.map(() => ({ status: "acked" })) }];
+    });
+    const handle = ({ body }: Message) => String(body).repeat(size);
+    const consumer = new Client({ urls }).queue("q").consume(handle, { concurrency: 3, onError: () => undefined });
+    context.after(() => consumer.stop({ timeoutMs: 0 }));
+    const notes = () => Object.assign({}, ...bodies("ack").map((body) => body.notes)) as object;
+    const isDone = () => bodies("ack").length >= batches.length && Object.keys(notes()).length === 3;
+    await until(() => isDone() && (!refused || bodies("nack").length > 0));
+    assert.deepEqual(
+      bodies("ack")
+        .map(({ receipts }) => receipts.join(""))
+        .sort(),
+      batches,
+    );
+    assert.deepEqual(notes(), Object.fromEntries([..."abc"].map((name) => [name, `"${name.repeat(size)}"`])));
+    assert.deepEqual(
+      bodies("nack").flatMap(({ receipts }) => receipts),
+      refused ? [refused] : [],
+    );
+  });
+}
+
 test("an unanswered request times out, and expires", async (context) => {
   const { queue, bodies } = await open(context);
   await assert.rejects(queue.request("anyone?", { timeoutMs: 2000 }), NoReply);

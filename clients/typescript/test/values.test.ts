@@ -49,6 +49,21 @@ test("JSON is written as JSON.stringify writes it", async (context) => {
   );
 });
 
+test("a Date or an instance of a class does not need the slow replacer", async (context) => {
+  const { queue } = await open(context);
+  const stringify = context.mock.method(JSON, "stringify");
+  class Line {
+    at = new Date(0);
+  }
+  const value = { lines: [new Line()] };
+  await queue.send(value);
+  const calls = stringify.mock.calls.filter((call) => call.arguments[0] === value);
+  assert.deepEqual(
+    calls.map((call) => [call.arguments[1], call.result]),
+    [[undefined, '{"lines":[{"at":"1970-01-01T00:00:00.000Z"}]}']],
+  );
+});
+
 test("what JSON.stringify would lose keeps its content and order, also from another realm", async (context) => {
   const { queue, bodies } = await open(context);
   const source = '[new Map([[2, new Set([1n])], ["__proto__", 0], [1, Object(2n)]]), Object(2 ** 60)]';
