@@ -51,6 +51,26 @@ def test_reply_queue_is_not_read_again_while_it_is_consumed(call, app, reads):
     assert not kombu_replies.is_watched(app.thread_oid)
 
 
+def test_reply_queue_without_a_consumer_is_read_only_after_an_interval(app, cluster, reads, monkeypatch):
+    app.conf.result_backend = "rpc://"
+    monkeypatch.setattr("trimaran.adapters.kombu_topology.REPLY_CHECK_INTERVAL_S", float("inf"))
+    app.send_task("greet")
+    reads.clear()
+    for _ in range(5):
+        app.send_task("greet")
+    assert reads == []
+
+    with app.connection_for_write() as other:
+        other.default_channel.queue_delete(app.thread_oid)
+    app.send_task("greet")
+    assert app.thread_oid in test_kombu.queue_names(cluster)
+
+    cluster.queue(app.thread_oid).delete()
+    monkeypatch.setattr("trimaran.adapters.kombu_topology.REPLY_CHECK_INTERVAL_S", 0)
+    app.send_task("greet")
+    assert app.thread_oid in test_kombu.queue_names(cluster)
+
+
 def test_result_survives_a_deletion_that_the_caller_has_not_noticed(call, app, cluster, monkeypatch):
     call()
     channel = app.backend.result_consumer._connection.default_channel

@@ -3,6 +3,7 @@
 That backend collects results in a reply queue, and declares the queue again before it sends each task. The repeated
 declaration is useful only if the queue has been deleted. While this process consumes the reply queue, the transport
 skips the declaration. If the queue is deleted, the cluster tells the consumer, and the consumer recreates the queue.
+Before the first `get()` there is no consumer, so the transport skips only the declarations that closely follow another.
 
 A task may finish in the short time between the deletion and the recreation. A worker that finds the reply queue missing
 therefore sends the task's final state again a little later.

@@ -20,7 +20,7 @@ from trimaran.adapters.amqp_arguments import check_arguments, queue_settings
 from trimaran.adapters.intake import lease_of
 from trimaran.adapters.kombu_apps import is_celery_event_queue, is_celery_reply_queue, is_celery_task_queue
 from trimaran.adapters.kombu_presence import AUTO_DELETE, EXCLUSIVE, LIFETIME_TAG, Presence
-from trimaran.adapters.kombu_replies import is_watched
+from trimaran.adapters.kombu_replies import has_consumer, is_watched
 from trimaran.adapters.kombu_settings import apply_settings, note_applied
 from trimaran.adapters.kombu_virtual_hosts import VirtualHost
 from trimaran.adapters.queue_rules import warn_celery_about_rules
@@ -42,6 +42,8 @@ wildcards. A binding for such a routing key therefore uses a filter on this attr
 """
 EXPIRY = "delete_unused_after"
 RENEWAL_INTERVAL_MAX_S = 60.0
+REPLY_CHECK_INTERVAL_S = 0.1
+"""Celery declares its reply queue before each task. A queue that has no consumer yet is checked at most this often."""
 MISSING_QUEUE_INTERVAL_S = 2.0
 """How often a consumer checks whether someone else has recreated the consumer's deleted queue.
 
@@ -107,6 +109,8 @@ class Topology(virtual.Channel):
         """
         self._reply_queue: str | None = None
         """The queue in which Celery's `rpc://` backend collects results, if this channel has declared it."""
+        self._reply_checked_s = float("-inf")
+        """The monotonic time at which this channel last found or created that queue."""
         self._renewed_s: dict[str, float] = {}
         """For each queue, the monotonic time at which this channel last created the queue or reset its expiry timer."""
         self._infos: dict[str, dict[str, Any]] = {}
@@ -139,6 +143,8 @@ class Topology(virtual.Channel):
             return queue_declare_ok_t(queue, self._size(queue), 0)
         if is_watched(queue):
             return queue_declare_ok_t(queue, 0, 1)
+        if queue == self._reply_queue and self._was_just_checked(queue):
+            return queue_declare_ok_t(queue, 0, 0)
         is_temporary = exclusive or auto_delete
         if is_temporary and queue.endswith(MAILBOX_SUFFIX) and queue not in self._mailboxes:
             # A mailbox is reached only through its binding. With a queue for each connection, workers of the same name
@@ -160,7 +166,15 @@ class Topology(virtual.Channel):
             self._show_presence(queue)
         if exclusive or queue == self._reply_queue:
             self._delete_at_exit(queue)
+        if queue == self._reply_queue:
+            self._reply_checked_s = time.monotonic()
         return queue_declare_ok_t(queue, ready, 0)
+
+    def _was_just_checked(self, reply_queue: str) -> bool:
+        """Whether the reply queue existed a moment ago, and this process has neither consumed nor deleted it."""
+        is_recent = time.monotonic() - self._reply_checked_s < REPLY_CHECK_INTERVAL_S
+        is_kept = (os.getpid(), self._queue(reply_queue).name) in _DELETE_AT_EXIT
+        return is_recent and is_kept and not has_consumer(reply_queue)
 
     def _initial_settings(
         self, queue: str, declared: dict[str, Any], exclusive: bool, auto_delete: bool, *, is_internal: bool
