@@ -5,6 +5,7 @@ Every pytest run imports this module, so the client and the server are imported 
 
 import sys
 from collections.abc import Iterator, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
 from os import PathLike
 from typing import Any
 
@@ -16,6 +17,20 @@ lazy import trimaran.testing
 
 _IMPORTED_CLIENTS: list[Any] = []
 """Weak references to the `Nodes` of each client that was created at import time."""
+
+
+class _PlainFinder:
+    """Imports this package from its bytecode. pytest would compile it again, to rewrite the assertions of a plugin."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: object = None) -> ModuleSpec | None:
+        return PathFinder.find_spec(name, path) if name.startswith("trimaran.") else None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Put `_PlainFinder` before pytest's import hook, before the application imports this package."""
+    sys.meta_path.insert(0, finder := _PlainFinder())
+    early_config.add_cleanup(lambda: sys.meta_path.remove(finder))
 
 
 def pytest_collection_finish() -> None:
