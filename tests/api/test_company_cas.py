@@ -75,12 +75,12 @@ async def blocking_send(url, ca, _):
 
 async def command(url, ca, monkeypatch):
     monkeypatch.setenv("TRIMARAN_CA", ca or "")
-    await asyncio.to_thread(CommandClient(url).request, "GET", "/healthz")
+    await asyncio.to_thread(CommandClient(url, retry_timeout_s=1e-9).request, "GET", "/healthz")  # with aiohttp
 
 
 async def single_send(url, ca, monkeypatch):
     monkeypatch.setenv("TRIMARAN_CA", ca or "")
-    await asyncio.to_thread(CommandClient(url).post_single, "/v1/queues/q/messages", {}, returns=dict)
+    await asyncio.to_thread(CommandClient(url).request, "POST", "/v1/queues/q/messages", {}, returns=dict)
 
 
 async def health_check(url, ca, monkeypatch):

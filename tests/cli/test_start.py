@@ -67,12 +67,13 @@ def run(url, program, *arguments):
     [
         ((COMMAND, "send", "q", "x", "--json"), '"message_id": 7', "urllib.request"),
         ((ROOT + COMMAND, "send", "q", "x", "--json"), '"message_id": 7', "urllib.request"),
+        ((ROOT + COMMAND, "queues", "show", "q", "--json"), '"message_id": 7', "urllib.request"),
         ((ROOT + COMMAND, "ready"), " is ready\n", "cyclopts"),
         ((COMMAND, "--version"), ".", "asyncio"),
         ((COMMAND, "version"), ".", "cyclopts"),
         ((SCRIPT,), "7", "email"),
     ],
-    ids=["send", "send as root", "ready", "version", "version command", "script"],
+    ids=["send", "send as root", "show", "ready", "version", "version command", "script"],
 )
 def test_start_avoids_slow_imports(program, output, avoided):
     with server("plain") as (url, _):
@@ -92,6 +93,12 @@ def test_start_of_pytest_imports_neither_the_client_nor_the_server():
     """pytest loads the plugin in every project that has the package, and reads each of its attributes."""
     code, _, modules = run("", "import inspect, trimaran.fixtures; inspect.getmembers(trimaran.fixtures)")
     assert (code, {name for name in modules if name.startswith("trimaran.")}) == (0, {"trimaran.fixtures"})
+
+
+def test_start_of_pytest_does_not_compile_the_package_again():
+    """pytest's own loader would rewrite the assertions of each module. It has loaded this test in the same run."""
+    assert type(__spec__.loader).__name__ == "AssertionRewritingHook"
+    assert type(sys.modules[Client.__module__].__spec__.loader).__name__ == "SourceFileLoader"
 
 
 SIGNATURES = """
@@ -186,6 +193,25 @@ def test_send_fails_over_after_the_programs_files_are_gone(sends, long_lived_s, 
     assert (code, printed) == (0, f"7 {has_preloaded}\n")
 
 
+REQUESTS = """
+from trimaran.cli.terminal.client import Client
+client = Client(os.environ["TRIMARAN_URL"], retry_timeout_s={})
+for _ in range({}):
+    client.request("GET", "{}")
+"""
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [(0, 5, "/v1/x"), (30, 1, "/v1/x"), (0, 1, "/v1/x?wait_ms=1"), (0, 1, "/v1/x/receive")],
+    ids=["many requests", "retries", "long poll", "receive"],
+)
+def test_command_that_runs_for_long_imports_aiohttp_early(arguments):
+    with server("plain") as (url, _):
+        code, _, modules = run(url, REQUESTS.format(*arguments))
+    assert (code, "aiohttp" in modules) == (0, True)
+
+
 def test_ready_asks_a_node_that_is_not_ready_only_once():
     with server("unavailable") as (url, seen):
         assert run("", COMMAND, "ready", "--url", url)[:2] == (1, f"{url} is not ready: no leader\n")
@@ -200,20 +226,23 @@ def test_ready_leaves_other_options_to_the_parser(options, monkeypatch):
 
 @pytest.mark.parametrize("urls", ["http://{}", "http://127.0.0.1:1,http://{}", "http://ID:se%2Fcret@{}/ä b"])
 @pytest.mark.parametrize("response", RESPONSES)
-def test_single_post_has_the_requests_and_outcome_of_any_other(response, urls):
-    def outcome(send, *method):
+@pytest.mark.parametrize("call", [("POST", "/v1/x", {"a": 1}), ("GET", "/v1/x/a%2Fb?q=ä&n=1")], ids=["POST", "GET"])
+def test_first_request_has_the_content_and_outcome_of_a_later_one(response, urls, call, monkeypatch):
+    def outcome(quick_requests):
+        monkeypatch.setattr("trimaran.cli.terminal.client.QUICK_REQUESTS_MAX", quick_requests)
         try:
-            return send(*method, "/v1/x", {"a": 1}, returns=dict)
+            return Client(urls).request(*call)
         except CommandError as error:
             return type(error), str(error), error.is_unknown
 
     with server(response) as (url, seen):
         urls = urls.format(url.removeprefix("http://"))
-        assert outcome(Client(urls).post_single) == outcome(Client(urls).request, "POST")
-    assert seen == [seen[0]] * 2
+        assert outcome(1) == outcome(0)
+    assert seen[:2] == [seen[0]] * 2
+    assert len(seen) == 2 or (response, call[0]) == ("closed", "GET")  # aiohttp suspects a stale pooled connection
 
 
-def test_single_post_leaves_a_node_that_does_not_accept_the_connection(monkeypatch):
+def test_first_request_leaves_a_node_that_does_not_accept_the_connection(monkeypatch):
     connect = socket.create_connection
 
     def stall(address, timeout, *rest):
@@ -224,7 +253,7 @@ def test_single_post_leaves_a_node_that_does_not_accept_the_connection(monkeypat
 
     monkeypatch.setattr(socket, "create_connection", stall)
     with server("plain") as (url, seen):
-        Client(f"http://127.0.0.1:1,{url}").post_single("/v1/x", {}, returns=dict)
+        Client(f"http://127.0.0.1:1,{url}").request("POST", "/v1/x", {})
     assert len(seen) == 1
 
 

@@ -9,7 +9,7 @@ from trimaran.cli import upgrade
 from trimaran.cli.main import run
 from trimaran.cli.terminal import polling
 from trimaran.cli.terminal.client import Client, Unavailable
-from trimaran.client.nodes import Nodes, Response
+from trimaran.cli.terminal.quick_connection import QuickConnection
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
 
 pytestmark = pytest.mark.slow
@@ -195,12 +195,12 @@ def test_command_changes_nothing_on_a_node_that_is_older_than_the_last_release(m
     """Such a node would drop messages without asking for a confirmation."""
     methods = []
 
-    async def respond(nodes, method, path, *arguments, **options):
-        methods.append(method)
+    def respond(connection, url, request):
+        methods.append(request.method)
         status = cluster(member("n1"), member("n2", level_max=highest), level=level)
-        return Response(status if method == "GET" else None, False)
+        return status if request.method == "GET" else None
 
-    monkeypatch.setattr(Nodes, "request", respond)
+    monkeypatch.setattr(QuickConnection, "send", respond)
     assert run(["queues", "delete", "q", "--yes"]) == code
     assert ("DELETE" in methods) == (code == 0)
 

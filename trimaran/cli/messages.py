@@ -144,7 +144,7 @@ def send(
         "A send with --dedup-id is safe to repeat within the dedup window."
     )
     with explaining_unknown_outcome(advice):
-        (sent,) = connect().post_single(path_of("queue", queue, "messages"), request, returns=SentOut)["messages"]
+        (sent,) = connect().request("POST", path_of("queue", queue, "messages"), request, returns=SentOut)["messages"]
     return Result(sent, describe_sent(sent, queue))
 
 

@@ -19,13 +19,15 @@ from trimaran.storage.levels import LAST_RELEASE, LEVEL_SERVED
 lazy from trimaran.api.input.effects import phrases_of, sentence_of
 lazy from trimaran.api.responses import EffectsOut, Status
 lazy from trimaran.cli.terminal.quick_connection import QuickConnection
-lazy from trimaran.client.nodes import Nodes
+lazy from trimaran.client.nodes import Nodes, RequestOptions
 lazy from trimaran.client.transport.attempts import JSON
 
 RESPONSE_TIMEOUT_S = 30.0
 """Response timeout, in addition to a request's own wait. It is longer than a node holds any request."""
 RETRY_TIMEOUT_S = 30.0
 """How long a command that runs for long retries a request, to outlast a restart or a request quota."""
+QUICK_REQUESTS_MAX = 4
+"""How many requests a command sends with a connection for each, before importing aiohttp for its pool is worthwhile."""
 
 
 class Unavailable(CommandError):
@@ -132,6 +134,7 @@ class Client:
     may_ask = True
     """Whether a demand for confirmation becomes a question. If not, it is raised as `Refused` unless `yes` is set."""
     _has_checked_nodes = False
+    _requests = 0
 
     def __init__(self, urls: str, *, retry_timeout_s: float = 0, key: str | None = None) -> None:
         """Create a client for the comma-separated `urls`. Raises `UsageError`.
@@ -231,10 +234,16 @@ class Client:
         self._has_checked_nodes = True
 
     def _send(self, method: str, path: str, content: Any, *, only_new: bool) -> object:
+        nodes = self._nodes
+        options: RequestOptions = {"only_new": only_new, "response_timeout_s": RESPONSE_TIMEOUT_S}
+        self._requests += 1
+        # A command that retries or polls runs for long, and a late import could fail after a deployment.
+        runs_long = nodes.retry_timeout_s or "wait_ms=" in path or path.endswith("/receive")
         with self._command_errors(path, method, content):
-            return in_background(
-                self._nodes.request(method, path, content, only_new=only_new, response_timeout_s=RESPONSE_TIMEOUT_S)
-            ).document
+            if runs_long or self._requests > QUICK_REQUESTS_MAX:
+                return in_background(nodes.request(method, path, content, **options)).document
+            request = nodes.prepare(method, path, content, **options)
+            return nodes.perform_blocking(request, QuickConnection(nodes.settings))
 
     @property
     def nodes(self) -> Nodes:
@@ -245,16 +254,6 @@ class Client:
         """Run a coroutine that reads the resource `path` through `nodes`. Raises `Refused` and `Unavailable`."""
         with self._command_errors(path, "GET", None):
             return in_background(reads)
-
-    def post_single[R](self, path: str, content: Any, *, returns: type[R]) -> R:
-        """Send a POST request, with `http.client`, which saves the time that importing aiohttp takes.
-
-        Use this method only in a command that makes a single request, and never for a long poll. Raises `Refused` and
-        `Unavailable`.
-        """
-        with self._command_errors(path, "POST", content):
-            request = self._nodes.prepare("POST", path, content, response_timeout_s=RESPONSE_TIMEOUT_S)
-            return cast(R, self._nodes.perform_blocking(request, QuickConnection(self._nodes.settings)))
 
     def post_repeatably[R](self, path: str, content: Any, idempotency_key: str, *, returns: type[R]) -> R:
         """Send a POST request under the caller's idempotency key. Raises `Refused` and `Unavailable`."""

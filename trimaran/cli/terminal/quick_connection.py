@@ -1,6 +1,7 @@
-"""Lets a command send a single request without importing aiohttp, which would take longer than the request."""
+"""Lets a command send a few requests without importing aiohttp, which would take longer than the requests."""
 
 import ssl
+import string
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPSConnection, RemoteDisconnected
 from typing import Any
@@ -23,6 +24,7 @@ class QuickConnection:
         """Make one attempt, and block until it ends."""
         parts = urlsplit(url)
         key, _, address = parts.netloc.rpartition("@")
+        path = quote(unquote(parts.path)) + quote(request.path, safe=string.punctuation)
         data = request.data or b""
         headers = self._settings.headers | request.headers | {"Content-Length": str(len(data))}
         if key:
@@ -34,7 +36,7 @@ class QuickConnection:
             attempts.limit_unsent(connection.sock)
             try:
                 with suppress(ConnectionError, ssl.SSLEOFError):  # A node rejects an oversized request unread.
-                    connection.request(request.method, quote(unquote(parts.path)) + request.path, pieces, headers)
+                    connection.request(request.method, path, pieces, headers)
                 with connection.getresponse() as response:
                     body = response.read()
             except RemoteDisconnected as error:
