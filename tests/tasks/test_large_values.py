@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import StrEnum
+from itertools import product
 from random import Random
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -48,6 +49,10 @@ class Box(msgspec.Struct):
     other: Any
 
 
+class Crate(Box):
+    pass
+
+
 class Meeting(pydantic.BaseModel):
     at: datetime
 
@@ -67,6 +72,7 @@ WRAPPERS = [
     (Pair, lambda part: Pair(Colour.RED, part)),
     (Pair, lambda part: Pair("red", part)),
     (Box, Box),
+    (Box, Crate),
     (tuple[int, Any], lambda part: (1, part)),
     (dict[str, Any], lambda part: {"a": 1, "b": part}),
     (Any, lambda part: [part]),
@@ -98,12 +104,10 @@ def outcomes(value, hint):
 def test_large_value_is_encoded_or_refused_as_without_the_quick_tests(monkeypatch):
     random = Random(0)
     cases = []
-    for _ in range(120):
-        hint, wrap = random.choice(WRAPPERS)
-        usual = random.choice([[1], [1.5, "a", None], [random.choice(PARTS)]])
-        value = [wrap(random.choice(usual)) for _ in range(random.choice([2, 9, 70]))]
-        value[random.randrange(len(value))] = wrap(random.choice(PARTS))
-        cases.append((value, list[hint]))
+    for (hint, wrap), part in product(WRAPPERS, PARTS):
+        mixed = [wrap(random.choice([1.5, "a" * 200, None])) for _ in range(40)]
+        mixed[random.randrange(len(mixed))] = wrap(part)
+        cases += [(mixed, list[hint]), ([wrap(part)] * random.choice([2, 9]), list[hint])]
     quick = [outcomes(*case) for case in cases]
     assert {type(outcome) for each in quick for outcome in each} == {str, tuple}
 

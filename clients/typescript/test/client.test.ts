@@ -245,7 +245,7 @@ for (const [kind, size, refused, batches] of [
     const { urls, requests } = await imitate(context, (path): [number, unknown] | undefined => {
       if (path === "q") return [200, { settings: { lease_ms: 3_600_000 } }];
       if (path === "receive") return polls.shift();
-      const { receipts } = bodies(path).at(-1)!;
+      const [{ receipts }] = bodies(path).slice(-1);
       if (path === "ack" && refused && receipts.includes(refused)) return [403, ""];
       return [200, { results: receipts.map(() => ({ status: "acked" })) }];
     });

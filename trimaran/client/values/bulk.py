@@ -43,7 +43,8 @@ def is_identical(sent: Any, received: Any) -> bool:
         if kind is dict:
             return is_identical([*sent], [*received]) and _are_identical([*sent.values()], [*received.values()])
         return _are_identical(sent, received)
-    if (names := attribute_names(kind)) is not None:
+    record_class: Any = kind
+    if (names := attribute_names(record_class)) is not None:
         if hasattr(sent, "__dict__") and tuple(vars(sent)) == names:
             return is_identical(vars(sent), vars(received))
         return not extra_attributes(sent, received) and is_identical(

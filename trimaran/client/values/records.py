@@ -13,10 +13,9 @@ def is_model(kind: Any) -> bool:
     return isinstance(kind, type) and hasattr(kind, "model_validate_json")
 
 
-@lru_cache(maxsize=1024)
 def is_record(kind: Any) -> bool:
     """Whether `kind` is a class with fields."""
-    return field_names(kind) is not None or is_model(kind)
+    return attribute_names(kind) is not None
 
 
 def is_named_tuple(kind: Any) -> bool:
