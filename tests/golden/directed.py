@@ -1410,6 +1410,9 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
     yield GetSignOuts("A" * 16)
     yield shards.ListPart(3, queues.ListQueues())
     yield queues.ListQueues(with_background_work=True)
+    for name in names(keys.QUEUE_NAMES):
+        yield queues.ListQueues(with_background_work=True, linked_to=name)
+        yield FindInterruptions(only=f"queue:{name}")
     yield from (ListPushTargets(), GetPushVersion(), *map(GetPushTarget, names(keys.QUEUE_NAMES)))
     yield from map(ListHttpSubscriptions, names(keys.TOPICS))
     yield from (FindStuckMessages(names(keys.QUEUE_NAMES), 2**50), FindFailingSchedules())
@@ -1418,10 +1421,12 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         for query in (messages.GetMessage, messages.GetHistory, messages.ExplainMessage, messages.AwaitCompletion):
             yield query(queue, 1)
         yield messages.AwaitCompletion(queue, 1, sender="B")
+        yield messages.AwaitCompletions(queue, [1, "k", 7], sender="B")
         yield from (messages.GetSender(queue, 1), messages.GetLifetimes(queue, [1, 7]))
         yield from (redrive.GetRedrive(queue, 1), redrive.ListRedrives(queue), redrive.PreviewRedrive(queue))
         yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))
         yield from (search.ListWaiting(queue), search.BrowseByState(queue), search.BrowseByState(queue, "leased"))
+        yield redrive.GroupDeadLetters(queue, by_type=True)
         yield from (redrive.GroupByTask(queue), search.BrowseByState(queue, task=""))
         yield from (search.SummarizeMessages(queue, [1, 7]), search.CountRetries(queue))
         yield search.BrowseByState(queue, "delayed", task="", dead_only=False, is_retrying=True)

@@ -31,6 +31,7 @@ def test_state_opens_when_its_last_pages_were_freed_and_never_written(tmp_path: 
     state.put(b"kept", b"value")
     state.write_checkpoint(NO_CHECKPOINT)
     state.put(b"large", b"x" * 5 * PAGE_BYTES)
+    assert state.first(b"large"), "an ordered lookup writes the record to its pages"
     state.delete(b"large")
     state.put(b"kept", b"another")
     state.write_checkpoint(NO_CHECKPOINT)
