@@ -71,6 +71,8 @@ class CachedRoute(ABC):
         signed = http_request(request, b"")
         self._fixed = Headers((name, value) for name, value in signed.headers.items() if name.lower() not in names)
         self.is_signed = "authorization" in names
+        self.is_unique = self.is_signed or "idempotency-key" in names
+        """Whether each request has a different head."""
         self._verifier = None
         if self.grant.key is not None and not request.headers.get("Authorization", "").lower().startswith("basic "):
             if not self.is_signed or (claim := sigv4.read(signed)) is None:

@@ -78,9 +78,9 @@ class RouteCache:
         template, values = _template_and_values(remote, list(found.groups())) if found else _split(remote, data[:end])
         if (route := self._known.get(template)) is None:
             return self.find(remote, data, None) if found else None
-        # Compile a faster splitting function (a `Layout`) only for signed requests. The heads of unsigned requests are
-        # short or repeat exactly, so the general, cached function `_split` is fast enough for them.
-        if route.is_signed and route.layout is None and data.count(b"\n", 0, end) <= LAYOUT_LINES_MAX:
+        # Compile a faster splitting function (a `Layout`) only for heads that never repeat. The general function
+        # `_split` is cached, and so is faster for the others.
+        if route.layout is None and route.is_unique and data.count(b"\n", 0, end) <= LAYOUT_LINES_MAX:
             route.layout = _layout_of(template)
         return route, values, end
 

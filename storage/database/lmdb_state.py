@@ -131,6 +131,8 @@ class LmdbState:
         the index covers only the database keys that sort before `_first_unindexed_key`.
         """
         self._first_unindexed_key = APPENDED
+        self.is_indexed = False
+        """Whether `index_keys` has finished building `key_index`."""
         self._records = RecordCache(self._load, self._write)
         self.get = self._records.__getitem__
         """Returns the value of a key, or None."""
@@ -147,11 +149,6 @@ class LmdbState:
         self.reserved_bytes = 0
         """Bytes allocated after the last page, as of the last `reserve`."""
 
-    @property
-    def is_indexed(self) -> bool:
-        """Whether `index_keys` has finished building `key_index`."""
-        return self._first_unindexed_key is _AFTER_ALL_KEYS
-
     def index_keys(self) -> None:
         """Add the next `INDEX_STEP_KEYS` records to `key_index`.
 
@@ -165,6 +162,7 @@ class LmdbState:
             read_ahead(self.path, self.page_bytes, self._first_unindexed_key, INDEX_STEP_KEYS // RECORDS_PER_PAGE)
         else:
             self._first_unindexed_key = _AFTER_ALL_KEYS
+            self.is_indexed = True
         self.key_index.add(stored_keys)
         self._resident.trim()
 
@@ -194,9 +192,11 @@ class LmdbState:
     def put(self, key: bytes, value: bytes) -> None:
         """Set the value of `key`."""
         assert 0 < len(key) <= KEY_BYTES_MAX, "the key is empty or too long"
-        if APPENDED <= key < self._first_unindexed_key and self.get(key) is None:
-            self.key_index.add((key,))
-        self.changes += self._records.put(key, value)
+        is_to_index = APPENDED <= key < self._first_unindexed_key and self._txn.get(key, None, self._state) is None
+        if self._records.put(key, value):
+            self.changes += 1
+            if is_to_index:
+                self.key_index.add((key,))
 
     def delete(self, key: bytes) -> None:
         """Delete `key`. A missing key is not an error."""

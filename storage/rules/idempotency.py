@@ -8,6 +8,7 @@ interrupted client still finds its outcome.
 
 import struct
 from collections.abc import Iterable
+from functools import partial
 
 from trimaran.storage import keys, records
 from trimaran.storage.limits import (
@@ -70,11 +71,13 @@ def check_unused(work: UnitOfWork, send_keys: list[SendKey]) -> Refused | None:
 
     Like a single record, the records of one operation may take an access key beyond `KEYS_BYTES_MAX`.
     """
-    names = [each.key for each in send_keys]
-    if len(set(names)) < len(names) or any(identifiers.find(work.state, work.now_ms, _RECORDS, name) for name in names):
+    names = {each.key: None for each in send_keys}
+    find = partial(identifiers.find, work.state, work.now_ms, _RECORDS)
+    if len(names) < len(send_keys) or any(map(find, names)):
         return Refused(IDEMPOTENCY_MISMATCH)
-    if any(_keys_of(work, owner).total_bytes >= KEYS_BYTES_MAX for owner in {each.owner: None for each in send_keys}):
-        return Refused(IDEMPOTENCY_WINDOW_FULL, KEYS_BYTES_MAX)
+    for owner in {each.owner: None for each in send_keys}:
+        if _keys_of(work, owner).total_bytes >= KEYS_BYTES_MAX:
+            return Refused(IDEMPOTENCY_WINDOW_FULL, KEYS_BYTES_MAX)
     return None
 
 
@@ -90,7 +93,7 @@ def _store(work: UnitOfWork, keyed: Keyed | SendKey, outcome: Outcome) -> None:
     encoded = encode_outcome(outcome)
     record = records.encode(IdempotencyRecord(keyed.fingerprint, encoded))
     stored = identifiers.stored_form(work.state, keyed.key)
-    identifiers.add(work, keys.idempotency_record_key(stored), record, KEY_WINDOW_MS)
+    identifiers.add(work, _RECORDS + stored, record, KEY_WINDOW_MS)
     memory = _keys_of(work, keyed.owner)
     size = KEY_BYTES + len(encoded)
     memory.used.append(_USED.pack(stored, size))

@@ -13,13 +13,15 @@ a bare digest would confirm a guess. An encrypted leader therefore gives its sha
 (`cluster.replica.upgrades`). A lookup also tries the earlier secrets, for as long as their records can last.
 """
 
+from functools import lru_cache
 from hashlib import blake2b
+from math import inf
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.key_index import APPENDED
 from trimaran.storage.base.protocols import State
 from trimaran.storage.levels import APPENDED_IDS_LEVEL
-from trimaran.storage.limits import APPENDED_IDS_MAX, APPENDED_LONG_IDS_MAX, KEY_WINDOW_MS
+from trimaran.storage.limits import APPENDED_IDS_MAX, APPENDED_LONG_IDS_MAX, BATCH_MESSAGES_MAX, KEY_WINDOW_MS
 from trimaran.storage.records.key_record import NO_SECRETS, DigestSecrets, decode_digest_secrets
 from trimaran.storage.settings import LIMITS
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -46,33 +48,33 @@ def renew_secret(work: UnitOfWork, secret: bytes, refused: list[str]) -> None:
 
 def stored_form(state: State, digest: bytes) -> bytes:
     """Return what stands for `digest` in the key of a new record."""
-    return _keyed(digest, read_digest_secrets(state).current)
+    return _keyed(digest, _secrets_by_age(state.get(keys.DIGEST_SECRETS))[0][0])
 
 
+@lru_cache(maxsize=8)
+def _secrets_by_age(record: bytes | None) -> tuple[tuple[bytes, float], ...]:
+    """Return each secret, newest first, with the time until which its records can last."""
+    secrets = NO_SECRETS if record is None else decode_digest_secrets(record)
+    return (secrets.current, inf), *secrets.earlier
+
+
+@lru_cache(maxsize=BATCH_MESSAGES_MAX)  # a new id is first looked up, and then stored
 def _keyed(digest: bytes, secret: bytes) -> bytes:
     return blake2b(digest, key=secret, digest_size=16).digest() if secret else digest
 
 
 def find(state: State, now_ms: int, prefix: bytes, digest: bytes) -> tuple[bytes, bytes] | None:
-    """Return the stored form of `digest` and its record, or None. The record's key is `prefix` and that form."""
-    secrets = read_digest_secrets(state)
-    for secret in (secrets.current, *[old for old, until_ms in secrets.earlier if until_ms > now_ms]):
-        stored = _keyed(digest, secret)
-        if (found := _get(state, prefix + stored)) is not None:
-            return stored, found
-    return None
+    """Return the stored form of `digest` and its record, or None. The record's key is `prefix` and that form.
 
-
-def _get(state: State, key: bytes) -> bytes | None:
-    """Return the record for `key`, or None.
-
-    Try the database keys that the in-memory index gives for `key` first. A record that is not in the index is stored
-    under `key` itself.
+    The keys that the in-memory index gives are tried first. A record that is not in the index is under its own key.
     """
-    for stored in state.key_index.candidates(key):
-        if (found := state.get(stored)) is not None:
-            return found
-    return state.get(key)
+    for secret, until_ms in _secrets_by_age(state.get(keys.DIGEST_SECRETS)):
+        if until_ms > now_ms:
+            stored = _keyed(digest, secret)
+            for key in (*state.key_index.candidates(prefix + stored), prefix + stored):
+                if (found := state.get(key)) is not None:
+                    return stored, found
+    return None
 
 
 def add(work: UnitOfWork, key: bytes, record: bytes, window_ms: int) -> None:
