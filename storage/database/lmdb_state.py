@@ -154,7 +154,7 @@ class LmdbState:
 
         Only the records' keys are read, so a damaged value causes no error here.
         """
-        cursor = self._cursor(APPENDED)
+        cursor = self._txn.cursor(db=self._state)
         remaining = cursor.iternext(values=False) if seek(cursor, self._first_unindexed_key) else ()
         stored_keys = list(map(bytes, islice(remaining, INDEX_STEP_KEYS + 1)))
         if len(stored_keys) > INDEX_STEP_KEYS:
@@ -192,11 +192,14 @@ class LmdbState:
     def put(self, key: bytes, value: bytes) -> None:
         """Set the value of `key`."""
         assert 0 < len(key) <= KEY_BYTES_MAX, "the key is empty or too long"
-        is_to_index = APPENDED <= key < self._first_unindexed_key and self._txn.get(key, None, self._state) is None
-        if self._records.put(key, value):
-            self.changes += 1
-            if is_to_index:
-                self.key_index.add((key,))
+        if key < APPENDED:
+            self.changes += self._records.put(key, value)
+            return
+        # The index must know at once whether the record is new. Such a record is not changed or read again soon.
+        self._records.pop(key, None)
+        if self._txn.replace(key, self._encode(key, value), self._state) is None and key < self._first_unindexed_key:
+            self.key_index.add((key,))
+        self.changes += 1
 
     def delete(self, key: bytes) -> None:
         """Delete `key`. A missing key is not an error."""

@@ -212,7 +212,7 @@ def remember(work: UnitOfWork, queue: Queue, dedup: bytes, message_id: int, know
         if kept_ms and until_ms - oldest_until_ms < kept_ms:
             break
         _forget(work, queue, age, oldest_dedup)
-    stored = identifiers.stored_form(work.state, dedup)
+    (stored,) = identifiers.stored_forms(work.state, dedup)
     identifiers.add(work, keys.dedup_key(queue.number, stored), records.encode(Dedup(message_id, until_ms)), known_ms)
     work.state.put(keys.dedup_age_key(queue.number, (until_ms, message_id), stored), keys.PRESENT)
     queue.dedups += 1

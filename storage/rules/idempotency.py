@@ -7,8 +7,7 @@ interrupted client still finds its outcome.
 """
 
 import struct
-from collections.abc import Iterable
-from functools import partial
+from collections.abc import Iterable, Sequence
 
 from trimaran.storage import keys, records
 from trimaran.storage.limits import (
@@ -63,7 +62,7 @@ def remember(work: UnitOfWork, operation: Keyed, outcome: Outcome) -> None:
     """
     if isinstance(outcome, Settled) and outcome.stale and _claimed(operation) == len(outcome.stale):
         return
-    _store(work, operation, outcome)
+    _store(work, [operation], [outcome])
 
 
 def check_unused(work: UnitOfWork, send_keys: list[SendKey]) -> Refused | None:
@@ -72,8 +71,7 @@ def check_unused(work: UnitOfWork, send_keys: list[SendKey]) -> Refused | None:
     Like a single record, the records of one operation may take an access key beyond `KEYS_BYTES_MAX`.
     """
     names = {each.key: None for each in send_keys}
-    find = partial(identifiers.find, work.state, work.now_ms, _RECORDS)
-    if len(names) < len(send_keys) or any(map(find, names)):
+    if len(names) < len(send_keys) or identifiers.find(work.state, work.now_ms, _RECORDS, *names):
         return Refused(IDEMPOTENCY_MISMATCH)
     for owner in {each.owner: None for each in send_keys}:
         if _keys_of(work, owner).total_bytes >= KEYS_BYTES_MAX:
@@ -83,22 +81,20 @@ def check_unused(work: UnitOfWork, send_keys: list[SendKey]) -> Refused | None:
 
 def remember_parts(work: UnitOfWork, send_keys: list[SendKey], outcome: Sent | Published) -> None:
     """Store each request's part of a combined operation's outcome under its key."""
-    places = [(each.first, each.count) for each in send_keys]
-    parts: Iterable[Outcome] = outcome.parts(places)
-    for each, own in zip(send_keys, parts, strict=True):
-        _store(work, each, own)
+    _store(work, send_keys, outcome.parts([(each.first, each.count) for each in send_keys]))
 
 
-def _store(work: UnitOfWork, keyed: Keyed | SendKey, outcome: Outcome) -> None:
-    encoded = encode_outcome(outcome)
-    record = records.encode(IdempotencyRecord(keyed.fingerprint, encoded))
-    stored = identifiers.stored_form(work.state, keyed.key)
-    identifiers.add(work, _RECORDS + stored, record, KEY_WINDOW_MS)
-    memory = _keys_of(work, keyed.owner)
-    size = KEY_BYTES + len(encoded)
-    memory.used.append(_USED.pack(stored, size))
-    memory.total_bytes += size
-    work.shard.keys += 1
+def _store(work: UnitOfWork, requests: Sequence[Keyed | SendKey], outcomes: Iterable[Outcome]) -> None:
+    forms = identifiers.stored_forms(work.state, *[each.key for each in requests])
+    for request, stored, outcome in zip(requests, forms, outcomes, strict=True):
+        encoded = encode_outcome(outcome)
+        record = records.encode(IdempotencyRecord(request.fingerprint, encoded))
+        identifiers.add(work, _RECORDS + stored, record, KEY_WINDOW_MS)
+        memory = _keys_of(work, request.owner)
+        size = KEY_BYTES + len(encoded)
+        memory.used.append(_USED.pack(stored, size))
+        memory.total_bytes += size
+    work.shard.keys += len(requests)
 
 
 def _claimed(operation: Keyed) -> int:

@@ -63,7 +63,7 @@ def remember(work: UnitOfWork, topic: Topic, new: dict[bytes, Original]) -> None
         if outdated is not None:
             work.state.delete(keys.topic_dedup_age_key(number, outdated.at_ms, stored))
             identifiers.delete(work.state, keys.topic_dedup_key(number, stored))
-        stored = identifiers.stored_form(work.state, digest)
+        (stored,) = identifiers.stored_forms(work.state, digest)
         identifiers.add(work, keys.topic_dedup_key(number, stored), records.encode(original), TOPIC_DEDUP_MS)
         work.state.put(keys.topic_dedup_age_key(number, original.at_ms, stored), keys.PRESENT)
 

@@ -15,7 +15,6 @@ a bare digest would confirm a guess. An encrypted leader therefore gives its sha
 
 from functools import lru_cache
 from hashlib import blake2b
-from math import inf
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.key_index import APPENDED
@@ -46,16 +45,10 @@ def renew_secret(work: UnitOfWork, secret: bytes, refused: list[str]) -> None:
     work.state.put(keys.DIGEST_SECRETS, records.encode(DigestSecrets(secret, refused, earlier)))
 
 
-def stored_form(state: State, digest: bytes) -> bytes:
-    """Return what stands for `digest` in the key of a new record."""
-    return _keyed(digest, _secrets_by_age(state.get(keys.DIGEST_SECRETS))[0][0])
-
-
-@lru_cache(maxsize=8)
-def _secrets_by_age(record: bytes | None) -> tuple[tuple[bytes, float], ...]:
-    """Return each secret, newest first, with the time until which its records can last."""
-    secrets = NO_SECRETS if record is None else decode_digest_secrets(record)
-    return (secrets.current, inf), *secrets.earlier
+def stored_forms(state: State, *digests: bytes) -> list[bytes]:
+    """Return what stands for each digest in the key of a new record."""
+    secret = read_digest_secrets(state).current
+    return [_keyed(digest, secret) for digest in digests]
 
 
 @lru_cache(maxsize=BATCH_MESSAGES_MAX)  # a new id is first looked up, and then stored
@@ -63,15 +56,17 @@ def _keyed(digest: bytes, secret: bytes) -> bytes:
     return blake2b(digest, key=secret, digest_size=16).digest() if secret else digest
 
 
-def find(state: State, now_ms: int, prefix: bytes, digest: bytes) -> tuple[bytes, bytes] | None:
-    """Return the stored form of `digest` and its record, or None. The record's key is `prefix` and that form.
+def find(state: State, now_ms: int, prefix: bytes, *digests: bytes) -> tuple[bytes, bytes] | None:
+    """Return the stored form and the record of one of the digests, or None. A record's key is `prefix` and that form.
 
     The keys that the in-memory index gives are tried first. A record that is not in the index is under its own key.
     """
-    for secret, until_ms in _secrets_by_age(state.get(keys.DIGEST_SECRETS)):
-        if until_ms > now_ms:
+    secrets = read_digest_secrets(state)
+    candidates = state.key_index.candidates
+    for secret in (secrets.current, *[old for old, until_ms in secrets.earlier if until_ms > now_ms]):
+        for digest in digests:
             stored = _keyed(digest, secret)
-            for key in (*state.key_index.candidates(prefix + stored), prefix + stored):
+            for key in (*candidates(prefix + stored), prefix + stored):
                 if (found := state.get(key)) is not None:
                     return stored, found
     return None
