@@ -9,33 +9,33 @@ import asyncio
 import time
 
 SLICE_S = 0.02
-"""Age of an iteration after which no new work starts in it. Work that has already started takes at most 30 ms."""
+"""Length of a slice. Work that has already started takes at most 30 ms."""
 
 
 class TimeSlice:
-    """Tracks the time slice of the current event-loop iteration.
-
-    Between bursts it may wrongly report the slice as used up, which costs one extra iteration.
-    """
+    """Tracks the current time slice. An iteration may use up a slice that an earlier one began, and begin one more."""
 
     def __init__(self) -> None:
         self._since_s = 0.0
-        """A time within the latest iteration that was observed."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        """The loop, until the iteration that began the slice has ended."""
 
     def is_used_up(self) -> bool:
         """Whether this iteration's time is used up. If so, call `wait_for_next` before starting work."""
-        return time.monotonic() - self._since_s > SLICE_S
+        if (now_s := time.monotonic()) - self._since_s <= SLICE_S:
+            return False
+        if (loop := asyncio.get_running_loop()) is self._loop:
+            return True
+        self._since_s = now_s
+        self._loop = loop
+        loop.call_soon(setattr, self, "_loop", None)
+        return False
 
     async def wait_for_next(self) -> None:
         """Yield until an event-loop iteration has time left. Waiters resume in arrival order."""
-        while True:
-            known_s = self._since_s
+        await asyncio.sleep(0)
+        while self.is_used_up():  # noqa: ASYNC110 - each turn is one iteration
             await asyncio.sleep(0)
-            if self._since_s == known_s:  # this is the first waiter to run in this iteration
-                self._since_s = time.monotonic()
-                return
-            if not self.is_used_up():
-                return
 
 
 time_slice = TimeSlice()

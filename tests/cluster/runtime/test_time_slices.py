@@ -31,3 +31,14 @@ async def test_burst_is_served_in_order_with_other_work_in_between(monkeypatch: 
     assert done == list(range(30))
     assert max(after - before for before, after in pairwise(others)) == 3
     assert time.monotonic() == clock[0]
+
+
+async def test_request_after_an_idle_time_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = [1.0]
+    monkeypatch.setattr(module.time, "monotonic", lambda: clock[0])
+    time_slice = TimeSlice()
+    for _ in range(2):
+        assert not time_slice.is_used_up()
+        clock[0] += 1.1 * module.SLICE_S
+        assert time_slice.is_used_up()
+        await asyncio.sleep(0)
