@@ -1,7 +1,6 @@
 """Functions that build and parse record keys. The key map in `storage.records` explains each key."""
 
 import struct
-from collections.abc import Callable
 from hashlib import blake2b
 
 _U32 = struct.Struct(">I")
@@ -145,11 +144,14 @@ TOPIC_PREFIXES = b"bl"
 """The key prefixes that are followed by a topic number."""
 
 
-u32: Callable[[int], bytes] = _U32.pack
-"""Encodes a number as four bytes that sort in numeric order."""
+def u32(value: int) -> bytes:
+    """Encode a number as four bytes that sort in numeric order."""
+    return _U32.pack(value)
 
-u64: Callable[[int], bytes] = _U64.pack
-"""Encodes a number as eight bytes that sort in numeric order."""
+
+def u64(value: int) -> bytes:
+    """Encode a number as eight bytes that sort in numeric order."""
+    return _U64.pack(value)
 
 
 def read_u32(data: bytes) -> int:

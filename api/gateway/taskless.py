@@ -79,7 +79,8 @@ class Taskless:
         """Run `step` in a later time slice."""
         self._deferred.append(step)
         if len(self._deferred) == 1:
-            self._task = asyncio.Task(self._run_deferred(), loop=asyncio.get_running_loop(), eager_start=True)
+            # The loop always refers to this task. Without another reference, an exception reaches the loop's handler.
+            asyncio.Task(self._run_deferred(), loop=asyncio.get_running_loop(), eager_start=True)
 
     async def _run_deferred(self) -> None:
         await time_slice.wait_for_next()

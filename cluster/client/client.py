@@ -198,6 +198,8 @@ class ShardClient(ControlClient):
             self._schedule_flush()
         request = Request(operation, block, waiter, self.links.shard, latest[1])
         if not self._merging.add(request):
+            if block:  # a large send does not overtake the small ones of this iteration
+                self._begin_merged()
             self._begin([request], operation, block)
         request.deadline[request] = None
         return request
@@ -238,6 +240,10 @@ class ShardClient(ControlClient):
         self._unsent.append(call)
         for request in requests:
             request.seq = seq
+
+    def _begin_merged(self) -> None:
+        for requests in self._merging.take():
+            self._begin(requests, *merge(requests))
 
     def _fail_request(self, request: Request, detail: str) -> None:
         call = self._calls.get(request.seq)
@@ -339,8 +345,7 @@ class ShardClient(ControlClient):
         self._latest = None
         leader = self.links.leader
         if leader is not None:
-            for requests in self._merging.take():
-                self._begin(requests, *merge(requests))
+            self._begin_merged()
             calls, self._unsent = self._unsent, []
             self._send(calls, leader)
 

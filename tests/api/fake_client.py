@@ -154,6 +154,8 @@ class FakeClient(ShardRouter, ShardClient):
         self._relay.cancel(request)
 
     async def submit(self, operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
+        if block and self._merging.waiting and asyncio.current_task() not in self._relay._sending.values():
+            return await self._relay.submit(operation, block, timeout_ms=timeout_ms)  # a real client orders these too
         self.asked.append(operation)
         if self.fails_with is not None:
             raise self.fails_with

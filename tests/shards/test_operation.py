@@ -287,6 +287,7 @@ async def test_flow_shows_no_burst_when_a_shard_returns(sharded: Sharded, tmp_pa
         await ask(node, "POST", "/v1/queues/shop/messages", {"messages": [{"body": "x"}] * count})
 
     router.data_shards[3].submit = router.states[3].submit
+    router.data_shards[3].begin = router.states[3].begin
     await send(100)
     router.stop(*REPLICAS[3])
     await recorder.sample(now_s, 0)

@@ -101,6 +101,14 @@ async def test_results_wait_for_every_job_until_the_timeout(app, lookups):
         assert await results == [2, 4, 6]
 
 
+@pytest.mark.parametrize("ids", ["12", b"12", [1.5], [True], [None]])
+async def test_waiting_for_something_that_is_no_message_id_is_refused(app, ids):
+    async with InMemoryCluster(app, worker=False) as client:
+        await app.aenqueue_batch([app.tasks["double"].bind(1)] * 2)
+        with pytest.raises((TypeError, ValueError)):
+            await client.queue("tasks").wait_for_all(ids, timeout=0)
+
+
 async def test_results_that_are_read_ahead_are_never_outdated(app):
     double = app.tasks["double"]
     async with InMemoryCluster(app, worker=False) as client:

@@ -62,8 +62,8 @@ class BaseQueue[T]:
         """
         self.ack_carriers: dict[AckCarrier, None] = {}
         self._settings = CachedSettings(client.nodes, self.path, LEASE_AGE_S_MAX)
+        # The callers that wait for a read of the settings to start share that request.
         self.settings_reads: Batcher[None, dict[str, Any]] = Batcher(self._read_settings, lambda _: 0)
-        """Reads the current settings. The callers that wait for a request to start share it."""
         self._omits_tracebacks_until_s = 0.0
 
     async def _read_settings(self, callers: Sequence[None]) -> list[dict[str, Any]]:

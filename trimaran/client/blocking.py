@@ -1,6 +1,6 @@
 """The blocking interface: wrappers that run the asyncio classes on a background thread."""
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, Self, Unpack, overload
@@ -278,7 +278,8 @@ class Queue[T]:
 
     def wait_for_all(self, message_ids: Iterable[int], *, timeout: Duration | None = None) -> list[dict[str, Any]]:
         """Like `wait_for`, for any number of messages. Returns their final states in order, and needs few requests."""
-        return LOOP.run(self.core.wait_for_all(list(message_ids), timeout=timeout))
+        ids = message_ids if isinstance(message_ids, Sequence) else list(message_ids)  # a generator may block
+        return LOOP.run(self.core.wait_for_all(ids, timeout=timeout))
 
     def wait_until_done(
         self, timeout: Duration | None = None, *, on_progress: Callable[[QueueProgress], object] | None = None

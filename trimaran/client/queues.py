@@ -323,7 +323,7 @@ class AsyncQueue[T](BaseQueue[T], Portable):
             TimeoutError: The message is still in the queue after `timeout`.
             NotFound: The message does not exist, or its final state is no longer stored.
         """
-        message = int(message_id or 0) if key is None else str(key)
+        message = _id_of(message_id or 0) if key is None else str(key)
         return await self._wait(partial(read_completion, self.client.nodes, self.name), message, deadline_s(timeout))
 
     async def wait_for_all(
@@ -335,7 +335,9 @@ class AsyncQueue[T](BaseQueue[T], Portable):
             message_ids: The ids of the messages, such as those from `send_batch`.
             timeout: The longest time to wait for all of them. By default there is no limit.
         """
-        ids = list(map(int, message_ids))
+        if isinstance(message_ids, str | bytes):
+            raise TypeError("give a list of message ids, not one string")
+        ids = list(map(_id_of, message_ids))
         read = partial(ReadAhead(self.name, ids, is_eager=True).read, self.client.nodes)
         until_s = deadline_s(timeout)
         return [await self._wait(read, each, until_s) for each in ids]
@@ -538,3 +540,8 @@ def _trace_of(message: dict[str, Any]) -> dict[str, str]:
 def _without_trace(message: dict[str, Any]) -> dict[str, Any]:
     attributes = {name: value for name, value in message["attributes"].items() if name not in TRACE_ATTRIBUTES}
     return message | {"attributes": attributes}
+
+
+def _id_of(message_id: object) -> int:
+    """Return a message id that may be given as text. Raises `ValueError`, also for 1.5 and True."""
+    return int(str(message_id))

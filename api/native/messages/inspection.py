@@ -152,7 +152,7 @@ class AwaitIn(RequestBody):
     message_ids: Annotated[list[Annotated[int, between(1, MESSAGE_ID_MAX)]], _SEVERAL] | UnsetType = UNSET
     keys: Annotated[list[_Key], _SEVERAL] | UnsetType = UNSET
     wait_ms: WaitMs = 0
-    with_tasks: Annotated[bool, describe("Name the task of each stored message, unless the bodies are large.")] = False
+    with_tasks: Annotated[bool, describe("Name stored messages' tasks, for a key that may send or read.")] = False
 
 
 @action("GET /v1/queues/{queue}/messages", Right.READ, local=True)

@@ -369,6 +369,11 @@ async def test_merged_operation_is_bounded_and_keeps_arrival_order(
     await asyncio.gather(*first)
 
 
+async def test_large_send_does_not_overtake_small_ones_that_could_be_sent(shard, client) -> None:
+    sent = await outcomes([send(client, b"x" * size) for size in (1, 1, REQUEST_BYTES_MAX + 1, 1)])
+    assert [each.message_id for each in sent] == [1, 2, 3, 4]
+
+
 async def test_finished_and_cancelled_requests_leave_no_state_behind(shard: RulesShard, client: ShardClient) -> None:
     for number in range(20):
         assert (await client.submit(Ack(f"none-{number}", [Claim(1, 1, 1)]), timeout_ms=5000)).outcome == Refused(
