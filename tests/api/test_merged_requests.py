@@ -163,7 +163,7 @@ async def test_hot_send_needs_no_task(node: Gateway) -> None:
 async def test_hot_batch_leaves_out_a_request_with_many_messages(node: Gateway) -> None:
     bodies = [[f"{number}"] * count for number, count in enumerate((20, 13, 200, 12))]
     wires = await together(node, [sending({"messages": [{"body": body} for body in each]}) for each in bodies])
-    assert operation_sizes(node) == [200, 45]
+    assert operation_sizes(node) == [33, 200, 12]
     assert len(wires[2]._written) > UNCOUNTED_BYTES
     assert await confirmed_bodies(node, wires) == bodies
     assert node.budget.held == 0
